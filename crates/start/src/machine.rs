@@ -217,13 +217,18 @@ impl Start {
     /// Returns what must precede a decision: the reading of new files, or the correction of an outdated note.
     fn record_reading(&mut self, now: MemberTime, reading: Reading) -> Option<Action> {
         let Reading { notes, contents, log_owner } = reading;
-        let has_other_files = notes.file_names != self.notes.file_names;
-        self.notes = notes;
-        let Some(contents) = contents else {
-            return (has_other_files && self.pending().is_none()).then_some(Action::Read { with_contents: true });
-        };
+        let is_repairing = notes.repair.as_ref().is_some_and(|note| note.pending.is_some());
+        let has_other_files = notes.file_names != self.notes.file_names && !is_repairing;
+        if has_other_files && contents.is_none() {
+            return Some(Action::Read { with_contents: true });
+        }
 
+        let hidden_note = std::mem::replace(&mut self.notes, notes).repair.filter(|_| has_other_files);
+        let contents = contents?;
         self.next_reading = now + ROUND_INTERVAL.max(READING_PAUSE_FACTOR * (now - self.current.1));
+        if let Some(action) = hidden_note.and_then(|note| self.carry_repair_over(&note, &contents)) {
+            return Some(action);
+        }
         if contents != self.contents {
             self.contents = contents;
             self.attempt = Attempt::default();

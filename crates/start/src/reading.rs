@@ -37,6 +37,14 @@ pub enum Contents {
     Refused(String),
 }
 
+impl Contents {
+    /// Files that a repair has given up, whatever they hold.
+    pub(crate) fn of_interrupted_repair() -> Self {
+        let damage = Damage { text: INTERRUPTED.to_owned(), origin: Origin::default(), rebuild: Rebuild::Impossible };
+        Self::Damaged(Box::new(damage))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OlderCopy {
     pub data: Data,
@@ -150,8 +158,7 @@ pub fn read(
     let log_owner = log.map(|log| log.recovered.metadata.node_id);
 
     let contents = if pending.is_some_and(|pending| pending.stage_beside(log_owner) == Stage::Moving) {
-        let damage = Damage { text: INTERRUPTED.to_owned(), origin: Origin::default(), rebuild: Rebuild::Impossible };
-        Some(Contents::Damaged(Box::new(damage)))
+        Some(Contents::of_interrupted_repair())
     } else if with_contents {
         Some(examine(files, settings, database).unwrap_or_else(|fault| assess(files, settings, database, fault)))
     } else {

@@ -14,10 +14,10 @@ use kvorum_cluster::rollback;
 use kvorum_cluster::verdict::LATE_CALLS_TIME;
 
 use super::first_start::FirstStart;
-use super::{ROUND_INTERVAL, Start};
+use super::{Attempt, ROUND_INTERVAL, Start};
 use crate::actions::{Action, Exit, Letter, Questions};
 use crate::changes::Change;
-use crate::reading::{Damage, OlderCopy, Rebuild};
+use crate::reading::{Contents, Damage, OlderCopy, Rebuild};
 
 impl Start {
     pub(super) fn resume(&mut self, now: MemberTime, copy: &OlderCopy) -> Action {
@@ -118,6 +118,26 @@ impl Start {
                 self.wait(has_found_members.then_some(reason))
             }
         }
+    }
+
+    /// Continues the repair of `note` on the member's own volume, if that has just been mounted over the empty folder
+    /// in which the repair began. A restart from the volume would end for good once the old id is removed.
+    pub(super) fn carry_repair_over(&mut self, note: &Note, mounted: &Contents) -> Option<Action> {
+        let (Some(pending), Contents::Sound(data)) = (&note.pending, mounted) else { return None };
+        if (data.cluster_id, data.member_id) != (pending.cluster_id, pending.old_id) {
+            return None;
+        }
+
+        // If the others have no quorum, they have not removed the member yet, and may need its vote.
+        let has_quorum = self.round.iter().any(|(_, heard)| heard.survey.current_list(data.cluster_id).is_some());
+        let stage = match pending.stage {
+            Stage::Removing if !has_quorum => return None,
+            Stage::Removing => Stage::Removing,
+            Stage::Moving | Stage::Joining => Stage::Moving,
+        };
+        self.contents = Contents::of_interrupted_repair();
+        self.attempt = Attempt::default();
+        Some(Action::Change(Change::SaveRepair(note.at(stage))))
     }
 
     pub(super) fn may_repair(&self) -> bool {

@@ -14,6 +14,7 @@ use kvorum_start::reading::Contents;
 
 use super::faults::Fault;
 use super::machine::LEARNERS_MAX;
+use super::volume::Volume;
 use super::{Event, World};
 use crate::options::one_of;
 
@@ -32,6 +33,8 @@ pub struct BadDisk {
     others: (Vec<MemberId>, Vec<MemberId>),
     /// The next member that sends its database finds damage in it. This needs enough voters.
     pub damages_donor: bool,
+    /// The disk only looks empty, because this volume is not mounted yet.
+    late_volume: Option<Volume>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -86,9 +89,22 @@ impl World {
 
         self.lose_power(machine);
         let loss = one_of(&mut self.random, &[Wiped, DamagedDatabase, DamagedDatabase, DamagedSector, DeletedLog]);
+        let is_late = matches!(loss, Wiped) && self.now.is_multiple_of(2);
+        let late_volume = is_late.then(|| self.machines[machine].copy_volume(0));
         if self.lose_data(machine, loss) {
             self.count(&format!("{loss:?}"));
             self.record_bad_disk(machine);
+            self.bad_disk.as_mut().expect("it was just recorded").late_volume = late_volume;
+        }
+    }
+
+    /// Mounts a late volume, if there is one, at the worst moment: its member is removed, and not added again yet.
+    pub(super) fn mount_late_volume(&mut self, machine: usize) {
+        if self.has_bad_disk(machine)
+            && let Some(volume) = self.bad_disk.as_mut().and_then(|bad| bad.late_volume.take())
+        {
+            self.count("volume mounted during a repair");
+            self.machines[machine].mount(volume);
         }
     }
 
@@ -143,7 +159,8 @@ impl World {
         let (id, address) = (self.machines[machine].id, self.machines[machine].address);
         let was_voter = self.roster.voters.contains(&id);
         let damages_donor = (self.roster.voters.len() > 3 || !was_voter) && self.random.chance(600);
-        self.bad_disk = Some(BadDisk { address, was_voter, others: self.members_apart_from(address), damages_donor });
+        let others = self.members_apart_from(address);
+        self.bad_disk = Some(BadDisk { address, was_voter, others, damages_donor, late_volume: None });
         self.repairs.days_ahead += 1;
 
         if !self.machines[machine].repairs_itself {

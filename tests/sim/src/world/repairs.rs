@@ -106,6 +106,8 @@ impl World {
         }
         if !self.is_calm && self.random.chance(CRASH_CHANCE) {
             self.lose_power(machine);
+        } else if matches!(change, Change::MoveMember(_)) {
+            self.mount_late_volume(machine);
         }
         Ok(())
     }

@@ -28,6 +28,7 @@ fn members_that_have_lost_data_return_and_break_no_guarantee() {
         "only good copy",
         "voter repaired",
         "repair waits",
+        "volume mounted during a repair",
         "donor finds damage",
         "older copy waits",
         "older copies resumed",

@@ -83,3 +83,32 @@ fn a_member_that_knows_of_no_other_exits() {
     let scene = Scene { configured_urls: Vec::new(), ..Scene::new(damaged(Rebuild::Impossible)).with_auto_repair() };
     assert_eq!(scene.action(), Action::Exit(Exit::Refusal("damaged".to_owned())));
 }
+
+#[test]
+fn a_volume_that_is_mounted_during_or_after_the_removal_is_moved_aside() {
+    for is_committed in [false, true] {
+        let (mut scene, mut process) = removing(Contents::Empty);
+        if is_committed {
+            commit_removal(&mut scene, &mut process);
+        }
+        scene.mount(Contents::Sound(data()), None);
+        commit_removal(&mut scene, &mut process);
+        assert_proposes_addition(&mut scene, &mut process);
+    }
+}
+
+#[test]
+fn a_volume_that_is_mounted_during_the_removal_is_used_if_the_others_have_no_quorum() {
+    let (mut scene, mut process) = removing(Contents::Empty);
+    scene.running.pop();
+    scene.mount(Contents::Sound(data()), None);
+    assert_eq!(scene.step(&mut process), Some(Action::Run(Permit::Restart)));
+}
+
+#[test]
+fn a_volume_of_another_member_is_never_moved_aside() {
+    let (mut scene, mut process) = removing(Contents::Empty);
+    commit_removal(&mut scene, &mut process);
+    scene.mount(Contents::Sound(Data { member_id: member(2).id, ..data() }), None);
+    assert!(matches!(scene.step(&mut process), Some(Action::Exit(Exit::Refusal(_)))));
+}

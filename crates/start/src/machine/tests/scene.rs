@@ -151,7 +151,7 @@ impl Scene {
     }
 
     pub fn mount(&mut self, contents: Contents, note: Option<Note>) {
-        (self.disk, self.note) = (vec![(0, contents)], note);
+        (self.disk, self.note, self.has_late_log) = (vec![(0, contents)], note, true);
     }
 
     fn run(&self, process: &mut Process) -> Option<Action> {
