@@ -95,6 +95,8 @@ struct Attempt {
     /// What to tell the operator while that proposal is under way.
     reason_for_letter: Option<String>,
     has_warned_of_rebuild: bool,
+    /// With `--force-new-cluster`: the other members have had the time to open their ports.
+    has_awaited_peers: bool,
     /// The disk is an older copy, and the member cannot return under its id.
     is_superseded: bool,
 }

@@ -280,6 +280,10 @@ pub enum Answer {
 }
 
 impl Answer {
+    pub fn list(&self) -> Option<&PeerMembers> {
+        if let Self::Cluster(list) = self { Some(list) } else { None }
+    }
+
     pub fn is_empty_disk(&self) -> bool {
         matches!(self, Self::Empty | Self::Joining)
     }

@@ -2,30 +2,37 @@
 //!
 //! The flag is meant for one start, after a cluster has lost its quorum. But it is easily left in the settings, and the
 //! next restart would then turn one member of the recovered cluster into a second cluster that takes writes too. So the
-//! member ignores the flag if the other voters expect it at this very address, and have a quorum without it.
+//! member ignores the flag if it runs at its own address, and its cluster can work without being forced:
+//!
+//! - the other voters expect this member, and have a quorum without it; or
+//! - the flag looks like a leftover, and the voters that answer are a majority together with this member.
+//!
+//! The flag looks like a leftover if the cluster was forced or restored before, or if another voter is starting with it
+//! too. Without such a sign, the member can leave a cluster on purpose, as in etcd.
 
+use kvorum_api::MemberId;
 use kvorum_base::clock::MemberTime;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::reconfiguration::majority;
-use kvorum_cluster::survey::{Survey, Witness};
-use kvorum_cluster::verdict::{Data, LATE_CALLS_TIME};
+use kvorum_cluster::survey::Witness;
+use kvorum_cluster::verdict::{Answer, Data, LATE_CALLS_TIME};
 use kvorum_store::Member;
 
 use super::Start;
 use super::known_peers::own_addresses_in;
-use crate::actions::{Action, Heard};
+use crate::actions::{Action, Heard, Questions};
 use crate::reading::Contents;
 
 /// For how many election timeouts the member waits while enough other voters run, but have no leader. This member may
 /// have been their leader: an election takes up to two timeouts, and two more after a restart of a voter.
 const ELECTION_TIMEOUTS_FOR_QUORUM: u32 = 4;
 
-/// What the other voters can do without this member.
+/// What becomes of the cluster if this member ignores the flag, from worst to best.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Others {
-    TooFew,
-    CouldElectLeader,
-    HaveQuorum,
+enum Prospect {
+    NoQuorum,
+    MayElectLeader,
+    Works,
 }
 
 impl Start {
@@ -43,26 +50,41 @@ impl Start {
             }
             _ => self.peers.add(&self.settings.configured_urls),
         }
+        if !self.attempt.has_awaited_peers {
+            return self.await_peers(now, data.is_some());
+        }
 
-        let questions = self.peers.questions();
+        let questions = Questions { lists: self.peers.urls.clone(), ..self.peers.questions() };
         let Some(heard) = self.answers_to(&questions) else { return Action::Ask(questions) };
-        let patience = ELECTION_TIMEOUTS_FOR_QUORUM * self.settings.election_timeout;
-        match others_in(&heard, data.as_ref()) {
-            Some(Others::HaveQuorum) => {
+        let wait_max = LATE_CALLS_TIME + ELECTION_TIMEOUTS_FOR_QUORUM * self.settings.election_timeout;
+        match self.prospect_in(&heard, data.as_ref()) {
+            Some(Prospect::Works) => {
                 tracing::warn!(
                     for_why = false,
                     hint = "remove the flag from the settings. To force a new cluster anyway, stop the other members \
                             first",
-                    "--force-new-cluster is ignored, because the other members of this cluster have a quorum"
+                    "--force-new-cluster is ignored, because enough members of this cluster run for a quorum"
                 );
                 self.may_force = false;
                 self.decide(now)
             }
-            Some(Others::CouldElectLeader) if heard.port.listened < patience => self.wait(None),
-            // Files that name no members leave only the members that connect here.
-            None if data.is_none() && heard.port.listened < LATE_CALLS_TIME => self.wait(None),
+            Some(Prospect::MayElectLeader) if heard.port.listened < wait_max => self.wait(None),
             _ => self.force(now),
         }
+    }
+
+    /// Gives members that were restarted together with this one the time to open their ports. Unless the files name
+    /// the members (`knows_members`), further ones may connect in that time.
+    fn await_peers(&mut self, now: MemberTime, knows_members: bool) -> Action {
+        let questions = Questions { lists: self.peers.urls.clone(), ..Questions::default() };
+        let Some(heard) = self.answers_to(&questions) else { return Action::Ask(questions) };
+
+        let silent = heard.lists.values().filter(|answer| **answer == Answer::Silent).count();
+        if (silent > 0 || !knows_members) && heard.port.listened < LATE_CALLS_TIME {
+            return self.wait(None);
+        }
+        self.attempt.has_awaited_peers = true;
+        if silent == heard.lists.len() { self.force(now) } else { self.decide(now) }
     }
 
     fn force(&mut self, now: MemberTime) -> Action {
@@ -75,28 +97,48 @@ impl Start {
             Action::Read { with_contents: true }
         }
     }
-}
 
-/// The state of the cluster whose entry for this member leads to this process. `None` if no such cluster answers, as
-/// for a copy of the data at other addresses.
-fn others_in(heard: &Heard, data: Option<&Data>) -> Option<Others> {
-    let lists = heard.survey.0.values().map(|witness| &witness.cluster);
-    let lists = lists.filter(|list| data.is_none_or(|data| data.cluster_id == list.cluster_id));
-    let judge = |list: &PeerMembers| {
-        let own = list.members.iter().find(|member| heard.reached_as.contains(&(list.cluster_id, member.id)))?;
-        Some(others_of(list, own, &heard.survey))
-    };
-    lists.filter_map(judge).max()
-}
-
-fn others_of(list: &PeerMembers, own: &Member, survey: &Survey) -> Others {
-    // This member takes no part in raft now, so a linearizable read at any other one shows a quorum without it.
-    if survey.current_list(list.cluster_id).is_some() {
-        return Others::HaveQuorum;
+    /// The prospect of the cluster whose address for this member leads to this process. `None` if no such cluster
+    /// answers, as for a copy of the data at other addresses.
+    fn prospect_in(&self, heard: &Heard, data: Option<&Data>) -> Option<Prospect> {
+        let surveyed = heard.survey.0.values().map(|witness| &witness.cluster);
+        let lists = surveyed.chain(heard.lists.values().filter_map(Answer::list));
+        let lists = lists.filter(|list| data.is_none_or(|data| data.cluster_id == list.cluster_id));
+        let judge = |list: &PeerMembers| {
+            // A member that has obeyed the same flag a moment earlier has removed this one from its list.
+            let former = data.map(|data| data.member_id).filter(|_| list.is_restored());
+            let mut ids = list.members.iter().map(|member| member.id).chain(former);
+            let own_id = ids.find(|id| heard.reached_as.contains(&(list.cluster_id, *id)))?;
+            Some(self.prospect_of(list, own_id, heard))
+        };
+        lists.filter_map(judge).max()
     }
 
-    let can_vote = |witness: &Witness| witness.standing.as_ref().is_none_or(|standing| standing.ticket.is_none());
-    let others = list.voters().filter(|voter| voter.id != own.id);
-    let running = others.filter(|voter| survey.witness(list.cluster_id, voter).is_some_and(can_vote));
-    if running.count() >= majority(list.voters().count()) { Others::CouldElectLeader } else { Others::TooFew }
+    fn prospect_of(&self, list: &PeerMembers, own_id: MemberId, heard: &Heard) -> Prospect {
+        // This member takes no part in raft now, so a linearizable read at any other one shows a quorum without it.
+        if heard.survey.current_list(list.cluster_id).is_some() {
+            return Prospect::Works;
+        }
+
+        let witness = |voter: &Member| heard.survey.witness(list.cluster_id, voter);
+        let can_vote = |witness: &Witness| witness.standing.as_ref().is_none_or(|standing| standing.ticket.is_none());
+        let has_data =
+            |url| heard.lists.get(url).and_then(Answer::list).is_some_and(|its| its.cluster_id == list.cluster_id);
+        let others = || list.voters().filter(|voter| voter.id != own_id);
+        let running = others().filter_map(witness).filter(|witness| can_vote(witness)).count();
+        // A member that is considering the flag gives its list, but takes no part in a survey.
+        let starting =
+            others().filter(|voter| witness(voter).is_none() && voter.peer_urls.iter().any(has_data)).count();
+        let has_own_vote = matches!(self.contents, Contents::Sound(_)) && list.voters().any(|voter| voter.id == own_id);
+
+        let needed = majority(list.voters().count());
+        let is_leftover = list.is_restored() || starting > 0;
+        if is_leftover && running + starting + usize::from(has_own_vote) >= needed {
+            Prospect::Works
+        } else if running >= needed {
+            Prospect::MayElectLeader
+        } else {
+            Prospect::NoQuorum
+        }
+    }
 }

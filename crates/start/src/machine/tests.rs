@@ -4,7 +4,9 @@ mod empty_disk;
 mod replacement;
 mod scene;
 
+use kvorum_api::HistoryName;
 use kvorum_cluster::repair::Note;
+use kvorum_cluster::verdict::Answer;
 
 use self::scene::*;
 use super::*;
@@ -60,10 +62,41 @@ fn the_force_flag_is_ignored_only_in_place_and_beside_a_quorum() {
     assert_eq!(Scene { quorum_from: 3_000, ..scene() }.action(), Action::Run(Permit::Restart));
     assert_eq!(Scene { damaged_peer: Some(2), quorum_from: 3_000, ..scene() }.action(), Action::Run(Permit::Restart));
 
-    let at_once = Some((Action::Run(Permit::Force), 0));
-    assert_eq!(Scene { running: vec![2], ..scene() }.outcome(), at_once);
-    assert_eq!(Scene { is_in_place: false, ..scene() }.outcome(), at_once);
+    for running in [vec![], vec![2]] {
+        assert!(matches!(Scene { running, ..scene() }.outcome(), Some((Action::Run(Permit::Force), 1_200..1_450))));
+    }
+    assert_eq!(Scene { is_in_place: false, ..scene() }.outcome(), Some((Action::Run(Permit::Force), 0)));
     assert_eq!(Scene { quorum_from: u64::MAX, ..scene() }.action(), Action::Run(Permit::Force));
+}
+
+#[test]
+fn members_that_restart_together_ignore_the_force_flag() {
+    let action = |running, answer| {
+        Scene { running, starting: vec![(3, 1_000, answer)], ..Scene::new(Contents::Sound(data())).forced() }.action()
+    };
+    for running in [vec![], vec![2]] {
+        assert_eq!(action(running.clone(), Answer::Cluster(data().to_list())), Action::Run(Permit::Restart));
+        assert_eq!(action(running, Answer::Joining), Action::Run(Permit::Force));
+    }
+}
+
+#[test]
+fn a_recovered_cluster_is_forced_again_only_if_it_has_lost_its_majority() {
+    // The voters in the list of m2, which is the only other member that runs.
+    let cases: [(&[u64], _); 4] = [
+        (&[1, 2], Permit::Restart),
+        (&[1, 2, 3], Permit::Restart),
+        (&[2], Permit::Restart),
+        (&[1, 2, 3, 4], Permit::Force),
+    ];
+    for (voters, permit) in cases {
+        let mut scene = Scene { running: vec![2], ..Scene::new(Contents::Sound(data())).forced() };
+        scene.list.members = voters.iter().copied().map(member).collect();
+        assert_eq!(scene.action(), Action::Run(Permit::Force), "{voters:?}");
+
+        scene.list.history = Some(HistoryName(99));
+        assert_eq!(scene.action(), Action::Run(permit), "{voters:?}");
+    }
 }
 
 #[test]

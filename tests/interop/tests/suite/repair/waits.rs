@@ -132,6 +132,31 @@ fn a_forgotten_force_flag_does_not_split_a_working_cluster() {
 }
 
 #[test]
+fn a_force_flag_that_all_members_have_makes_only_one_cluster() {
+    run(async {
+        let mut cluster = cluster_with_account(&[]).await;
+        for member in &mut cluster.members {
+            member.kill();
+            member.set_flags(flags(&[FORCE]));
+        }
+        cluster.members[0].restart().expect("it serves alone");
+        for member in &mut cluster.members[1..] {
+            member.launch().expect("it starts");
+            member.until_logged("--force-new-cluster is ignored").await;
+            member.wait().expect("it stops as a removed member");
+        }
+
+        // The recovered cluster has grown to two voters, and needs both.
+        cluster.members.truncate(1);
+        cluster.join(&kvorum(), false, 0).await;
+        cluster.members[0].kill();
+        cluster.members[0].restart().expect("it serves");
+        assert_eq!(ids(&cluster.members[0]).await.len(), 2);
+        assert_has_account(&cluster.members[1]).await;
+    });
+}
+
+#[test]
 fn a_copy_at_other_addresses_is_forced_beside_its_working_cluster() {
     run(async {
         let mut cluster = cluster_with_account(&[]).await;
