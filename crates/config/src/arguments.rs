@@ -58,6 +58,8 @@ const HIDDEN: &str = "***";
 /// etcd accepts and ignores this flag, which looks like `--config-file`.
 const IGNORED_CONFIG: &str = "config";
 
+const CONFIG_FILE_ENDINGS: [&str; 3] = [".yml", ".yaml", ".json"];
+
 /// One value per flag, and the set of flags that were given explicitly.
 #[derive(Clone)]
 pub(super) struct Values {
@@ -226,6 +228,13 @@ impl Values {
                 let reason = if *name == variable_of(flag.name) { Reason::OverriddenByFlag } else { Reason::WrongName };
                 self.unused.push(Setting::variable(flag, name, value).unused(reason, notice));
             }
+        }
+        // Scripts also keep the path of a folder, or of a file with variables, under these names.
+        for name in [etcd_name(IGNORED_CONFIG), kvorum_name(IGNORED_CONFIG)] {
+            let is_config_file = |path: &&String| CONFIG_FILE_ENDINGS.iter().any(|ending| path.ends_with(ending));
+            let Some(path) = value_of(&name).filter(is_config_file) else { continue };
+            let setting = Setting::variable(flags::CONFIG_FILE.flag, &name, path);
+            self.unused.push(setting.unused(Reason::WrongName, unused_variable(&name, path)));
         }
         match invalid {
             Some(message) => Err(Failure::refused(message, std::mem::take(notices))),

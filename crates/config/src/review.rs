@@ -161,7 +161,7 @@ fn is_meant_to_have_value(flag: &Flag, values: &Values) -> bool {
     let restricts = flag.is_in(ALLOWED_PAGES) || (flag.is_in(CERTIFICATE_CHECKS) && certs_dir::has_other_tls(values));
     flag.group == Group::Own
         || (flag.is_in(ALLOWED_NAMES) && (is_argument || allows_every_name(flag, values)))
-        || (is_argument && restricts)
+        || (is_argument && (restricts || flag.is(&flags::CONFIG_FILE)))
 }
 
 /// Whether the port that a list of allowed names belongs to has TLS, and no other such list.

@@ -172,6 +172,17 @@ fn guessed_and_old_names_are_reported() {
 }
 
 #[test]
+fn a_configuration_file_that_is_not_read_is_reported() {
+    for name in ["ETCD_CONFIG", "KVORUM_CONFIG"] {
+        assert_reported("", &[(name, "/etc/etcd.yml")], "", &[name, "rename it to ETCD_CONFIG_FILE"]);
+        assert_eq!(outcome("", &[(name, "/etc/etcd.yml")], "name: m").1, [""; 0]);
+        assert_eq!(outcome("", &[(name, "/etc/default/etcd")], "").1, [""; 0]);
+    }
+    assert_reported("--config-file=", &[], "", &["--config-file is empty"]);
+    assert_eq!(outcome("--config-file=", &[], "name: m").1, [""; 0]);
+}
+
+#[test]
 fn a_password_in_place_of_its_file_is_not_shown() {
     let (_, found) = outcome("--require-auth --root-password-file=SECRET", &[], "name: m");
     assert!(found[0].contains("--root-password-file") && !found.concat().contains("SECRET"), "{found:?}");
