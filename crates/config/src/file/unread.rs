@@ -35,7 +35,8 @@ impl Unread {
 
         let section = section.to_lowercase();
         let prefix = ["peer", "discovery"].into_iter().find(|word| section.contains(word)).unwrap_or_default();
-        if let Some(flag) = flag_of_key(prefix, name) {
+        // The section may be the first word of the flag, as in `audit: {log: PATH}`.
+        if let Some(flag) = flag_of_key(prefix, name).or_else(|| flag_of_key(&section, name)) {
             let source = Source::File { name: name.to_owned(), line: node.line };
             let setting = Setting { flag, text: text_of(&flag, node), source };
             self.found.push(setting.unused(reason.clone(), Some(notice.clone())));

@@ -154,6 +154,19 @@ fn every_guard_of_our_own_without_a_value_is_reported() {
 }
 
 #[test]
+fn a_name_that_is_written_as_a_section_is_reported() {
+    for (file, part) in [
+        ("auth: {enabled: true}", "write require-auth at the top level"),
+        ("auth: {required: true}", "write require-auth at the top level"),
+        ("audit: {log: /a}", "write audit-log at the top level"),
+        ("certs: {dir: /a}", "write certs-dir at the top level"),
+    ] {
+        assert_reported("", &[], file, &[part]);
+    }
+    assert_eq!(outcome("", &[], "auth: {enabled: false}\ntracing: {enabled: true}").1, [""; 0]);
+}
+
+#[test]
 fn guessed_and_old_names_are_reported() {
     for (variable, part) in [
         (("KVORUM_ENABLE_AUTH", "true"), "rename it to KVORUM_REQUIRE_AUTH"),
