@@ -75,8 +75,8 @@ impl Session {
     /// name serve further calls, and are deleted when they are in the way or when those calls have ended. Keys under
     /// names that the program does not use again stay until the lease ends.
     ///
-    /// As in Go, **the earlier process must have ended**, or both hold the lock. If you cannot be sure of that, use
-    /// [`Self::on_lease`].
+    /// As in Go, **the earlier process must have ended**, or both hold the lock. So must every other process with a
+    /// session on the lease, even one from [`Self::on_lease`]. If you cannot be sure of that, use [`Self::on_lease`].
     ///
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
@@ -97,8 +97,11 @@ impl Session {
     ///
     /// A call that waits for such a key would keep it alive forever. So it fails with
     /// [`ErrorKind::AbandonedKey`](crate::ErrorKind::AbandonedKey) once nobody else has renewed the lease for about
-    /// three TTLs. A keep-alive or another session of your own counts as somebody else. With a TTL of three seconds or
-    /// less, the call keeps waiting.
+    /// three TTLs. The keep-alives and sessions of one client share their renewals, so only another client counts as
+    /// somebody else. With a TTL of three seconds or less, the call keeps waiting.
+    ///
+    /// The error does not prove that the key's holder has ended. The holder may have detached its lock, and on a slow
+    /// link the call can miss the holder's renewals. To keep waiting, repeat the call.
     ///
     /// # Keeping a lock
     /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:
