@@ -269,6 +269,10 @@ impl KeepAlive {
         drop(self.handle.commands.send(Command::Renew(self.id.0)));
     }
 
+    fn postpone_renewal(&self, due: Instant) {
+        drop(self.handle.commands.send(Command::Postpone { id: self.id.0, due }));
+    }
+
     async fn next_renewal(&mut self) -> Option<Result<Renewal, LeaseEnd>> {
         std::future::poll_fn(|context| self.buffer.poll_take(context)).await.map(|taken| taken.item)
     }

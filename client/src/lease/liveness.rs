@@ -149,8 +149,12 @@ impl RenewalTracker {
                 Ok(Some(next)) => check.set(next.proves_restore().fuse()),
                 Ok(None) => {}
             }
-            if let Some(length) = self.others.next_sample(ttl_seconds) {
-                sample.set(self.others.clone().take_sample(self.lease.clone(), id, ttl_seconds, length).fuse());
+            if let Some(next) = self.others.next_sample(ttl_seconds) {
+                if next.is_last {
+                    let third = Duration::from_secs(ttl_seconds.unsigned_abs()) / 3;
+                    self.keep_alive.postpone_renewal(self.liveness.0.borrow().until - third);
+                }
+                sample.set(self.others.clone().take_sample(self.lease.clone(), id, ttl_seconds, next).fuse());
             }
         }
     }

@@ -1,8 +1,11 @@
 //! Finds out whether anybody else renews a held lease.
 //!
 //! The server does not say who renews a lease. So the holder reads the remaining time a while after its own renewal,
-//! and then renews again. That *sample* shows a renewal by anybody else in between. Samples are shorter than the usual
-//! time between renewals, so they delay none, and their lengths are random, so that no renewer stays in step with them.
+//! and then renews again. That *sample* shows a renewal by anybody else in between.
+//!
+//! Most samples are shorter than the usual time between renewals, so they delay none. But they miss a renewal that
+//! coincides with the holder's own, and another renewer can stay in step with them. So the last sample lasts half a
+//! TTL, in which every running client renews.
 //!
 //! The result is only very likely true. Nothing that must be exclusive may rely on it.
 
@@ -24,46 +27,58 @@ const SAMPLE_MIN: Duration = Duration::from_secs(1);
 /// A sample lasts about this much longer than whole seconds. For as long after its beginning, renewals go unseen.
 const SAMPLE_EXCESS: Duration = Duration::from_millis(20);
 
-/// How many seconds of samples in a row have shown no other renewer, and the lease's TTL. A lease's guard shares this
-/// value with the task that tracks the renewals.
+/// How many seconds of samples in a row have shown no other renewer. A lease's guard shares this value with
+/// the task that tracks the renewals.
 #[derive(Clone, Default)]
 pub struct OtherRenewers(watch::Sender<Quiet>);
 
 #[derive(Clone, Copy, Default)]
 struct Quiet {
     seconds: i64,
-    ttl_seconds: i64,
+    is_absent: bool,
+}
+
+pub(super) struct Sample {
+    length: Duration,
+    /// The sample decides. It ends only after the holder's next renewal would be due.
+    pub is_last: bool,
 }
 
 impl OtherRenewers {
     /// Completes once nobody else has renewed the lease for two to three TTLs. With a TTL of three seconds or less,
     /// that cannot be seen, and this never completes.
     pub async fn until_absent(&self) {
-        let is_absent = |quiet: &Quiet| quiet.seconds > 0 && quiet.seconds >= QUIET_TTLS * quiet.ttl_seconds;
         // Without another caller no samples were taken, so an earlier absence says nothing about the time since.
         if self.0.receiver_count() == 0 {
             self.0.send_replace(Quiet::default());
         }
         // This fails only without a sender, and `self` is one.
-        drop(self.0.subscribe().wait_for(is_absent).await);
+        drop(self.0.subscribe().wait_for(|quiet| quiet.is_absent).await);
     }
 
-    /// The length of the sample that begins with a confirmed renewal; `None` if nobody asks, or the TTL is too short.
-    pub(super) fn next_sample(&self, ttl_seconds: i64) -> Option<Duration> {
+    /// The sample that begins with a confirmed renewal; `None` if nobody asks, or the TTL is too short.
+    pub(super) fn next_sample(&self, ttl_seconds: i64) -> Option<Sample> {
         let room = (Duration::from_secs(ttl_seconds.unsigned_abs()) / 3).saturating_sub(SAMPLE_MIN);
         (self.0.receiver_count() > 0 && !room.is_zero()).then(|| {
-            let more_seconds = jittered_by(room / 4, 1.0).as_secs();
-            SAMPLE_MIN + Duration::from_secs(more_seconds) + jittered_by(SAMPLE_EXCESS, 0.5)
+            let is_last = self.0.borrow().seconds + ttl_seconds / 2 >= QUIET_TTLS * ttl_seconds;
+            let short = SAMPLE_MIN + jittered_by(room / 4, 1.0);
+            let seconds = if is_last { ttl_seconds.unsigned_abs() / 2 } else { short.as_secs() };
+            Sample { length: Duration::from_secs(seconds) + jittered_by(SAMPLE_EXCESS, 0.5), is_last }
         })
     }
 
     /// Lets a sample pass, and records whether anybody else has renewed the lease.
-    pub(super) async fn take_sample(self, lease: Lease, id: LeaseId, ttl_seconds: i64, length: Duration) {
+    pub(super) async fn take_sample(self, lease: Lease, id: LeaseId, ttl_seconds: i64, sample: Sample) {
+        let Sample { length, is_last } = sample;
         sleep(length).await;
         let seconds = i64::try_from(length.as_secs()).unwrap_or(i64::MAX);
         let is_quiet = lease.time_to_live(id).await.is_ok_and(|left| (0..ttl_seconds - seconds).contains(&left.ttl));
         self.0.send_modify(|quiet| {
-            *quiet = Quiet { seconds: if is_quiet { quiet.seconds + seconds } else { 0 }, ttl_seconds };
+            *quiet = if is_quiet {
+                Quiet { seconds: quiet.seconds + seconds, is_absent: is_last }
+            } else {
+                Quiet::default()
+            };
         });
     }
 }

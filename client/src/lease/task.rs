@@ -42,6 +42,8 @@ pub enum Command {
     Keep { number: u64, id: i64, buffer: Answers, until: Instant },
     /// Renew this lease now, although it is not due.
     Renew(i64),
+    /// Make the next renewal of this lease due only at this time.
+    Postpone { id: i64, due: Instant },
     /// Stop the keep-alive with this number.
     Drop(u64),
 }
@@ -139,6 +141,11 @@ impl StreamProtocol for KeepAliveProtocol {
                 self.times.push(Reverse((entry.due.max(now), id)));
             }
             Command::Renew(id) => self.renew(id),
+            Command::Postpone { id, due } => {
+                let Some(entry) = self.entries.get_mut(&id) else { return };
+                entry.due = due;
+                self.times.push(Reverse((due, id)));
+            }
             Command::Drop(number) => {
                 let Some(id) = self.numbers.remove(&number) else { return };
                 let Some(entry) = self.entries.get_mut(&id) else { return };

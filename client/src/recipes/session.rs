@@ -100,8 +100,9 @@ impl Session {
     /// three TTLs. The keep-alives and sessions of one client share their renewals, so only another client counts as
     /// somebody else. With a TTL of three seconds or less, the call keeps waiting.
     ///
-    /// The error does not prove that the key's holder has ended. The holder may have detached its lock, and on a slow
-    /// link the call can miss the holder's renewals. To keep waiting, repeat the call.
+    /// The error does not prove that the key's holder has ended. The holder may be paused, or may have detached its
+    /// lock. To keep waiting, repeat the call. Just before the error, the session delays one renewal until at most two
+    /// thirds of the TTL have passed.
     ///
     /// # Keeping a lock
     /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:

@@ -267,7 +267,7 @@ impl Cluster {
         if self.state().tokens.contains(token) { Ok(()) } else { Err(EtcdError::InvalidAuthToken) }
     }
 
-    async fn until(&self, condition: impl Fn(&ClusterState) -> bool) {
+    pub(super) async fn until(&self, condition: impl Fn(&ClusterState) -> bool) {
         self.changes().wait_for(|()| condition(&self.state())).await.unwrap();
     }
 

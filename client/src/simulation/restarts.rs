@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvorum_api::etcdserverpb::PutRequest;
 use tokio::time::{sleep, timeout};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, ClusterState};
 use super::{below, for_each_seed, pause_below};
 use crate::backoff::random;
 use crate::recipes::barrier::DoubleBarrier;
@@ -219,6 +219,31 @@ fn a_session_on_the_callers_lease_takes_no_lock_of_a_running_process() {
             pause = if below(4) == 0 { TTL - SECOND } else { TTL / 3 };
         }
         assert!(!session.is_lost());
+    });
+}
+
+/// The other process renews just before this session does, which hides its renewal, but at least three times in a TTL.
+#[test]
+fn a_running_process_is_noticed_although_it_renews_in_step_with_the_samples() {
+    for_each_seed(async || {
+        let crash = Crash::new();
+        crash.leave("name/");
+        let session = crash.on_lease().await;
+        let samples = |state: &ClusterState| state.calls.get(method::LEASE_TIME_TO_LIVE.path).copied().unwrap_or(0);
+        let holder = async {
+            loop {
+                let before = samples(&crash.cluster.state());
+                drop(timeout(TTL / 3, crash.cluster.until(|state| samples(state) > before)).await);
+                crash.cluster.state().store.renew(crash.lease.0);
+            }
+        };
+        tokio::select! {
+            biased;
+            passed = timeout(6 * TTL, Recipe::Lock.pass(&session)) => assert!(passed.is_err(), "{passed:?}"),
+            () = holder => {}
+        }
+        assert!(!session.is_lost());
+        assert!(samples(&crash.cluster.state()) < 6 * 20, "at most 20 in a TTL");
     });
 }
 
