@@ -24,6 +24,8 @@ pub(super) enum Flaw {
     /// `path # remark`: systemd and Docker know no comments at the end of a line.
     Comment,
     List,
+    /// An interval below zero.
+    Negative,
 }
 
 impl Flaw {

@@ -57,6 +57,8 @@ pub(super) enum Reason {
     Empty,
     /// The setting adjusts the flag with this name, which is missing.
     Needs(&'static str),
+    /// Simple tokens and JSON Web Tokens each have a setting for their lifetime, and the wrong one was given.
+    LifetimeOfOtherTokens,
     /// The value is in effect as it is written.
     Flawed(Flaw),
     /// The member runs without an archive, rather than with one in the wrong place.
@@ -115,6 +117,7 @@ impl Misconfiguration {
             Reason::Unusable(reason) => format!("{given} is ignored, because it would stop the start: {reason}"),
             Reason::Empty => format!("{given} is empty, so it protects nothing"),
             Reason::Needs(other) => format!("{given} has no effect without --{other}"),
+            Reason::LifetimeOfOtherTokens => format!("{given} does not set the lifetime of this kind of token"),
             Reason::Flawed(flaw) => format!("the value of {given} {}", flaw_wording(*flaw).0),
             Reason::ArchiveOff(flaw) => format!("nothing is archived: the value of {given} {}", flaw_wording(*flaw).0),
             Reason::NoTls(_) => format!("{given} has no effect on incoming connections: no port has TLS"),
@@ -164,6 +167,9 @@ impl Misconfiguration {
             }
             (Reason::Unusable(_), _) => "correct the settings, or remove this one".to_owned(),
             (Reason::Empty, _) => "give it a value, or remove it".to_owned(),
+            (Reason::LifetimeOfOtherTokens, _) => {
+                "write --auth-token-ttl=SECONDS for simple tokens, and ttl=DURATION in --auth-token for jwt".to_owned()
+            }
             (Reason::Needs(other), _) => format!("give --{other} too, or remove --{flag}"),
             (Reason::Flawed(Flaw::Remote) | Reason::ArchiveOff(Flaw::Remote), _) if flag == flags::ARCHIVE.name => {
                 "give a mounted path, or a bucket such as s3://BUCKET/PREFIX".to_owned()
@@ -191,6 +197,7 @@ fn flaw_wording(flaw: Flaw) -> (&'static str, &'static str) {
             "remove it; an environment file must have Unix line ends",
         ),
         Flaw::ByteOrderMark => ("has a byte order mark", "save the file that sets it without that mark"),
+        Flaw::Negative => ("is negative, which means never", "write a positive time, or 0 for never"),
         Flaw::Quotes => ("has a quote, which is part of the name", "remove the quotes"),
         Flaw::Variable => ("has a variable, and no shell has expanded it", "write the variable's value instead"),
         Flaw::Home => ("begins with ~, and no shell has expanded it", "write the absolute path"),

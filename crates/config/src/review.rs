@@ -70,8 +70,9 @@ pub(super) fn misconfigurations(values: &mut Values, notices: &mut Vec<Notice>) 
 
 /// Whether a protection is missing because a setting was not applied.
 fn is_missed(setting: &Setting, reason: &Reason, values: &Values) -> bool {
-    let Setting { flag, text, .. } = setting;
+    let Setting { flag, text, source } = setting;
     let is_lost = match reason {
+        Reason::Empty if matches!(source, Source::Variable(_)) && leaves_port_open(flag, values) => true,
         // Files for etcd often list all its settings without values, but none of ours.
         Reason::Empty => {
             flag.group == Group::Own && flag.is_guard() && !values.is_given(flag) && lacking(flag, values).is_none()
@@ -79,6 +80,14 @@ fn is_missed(setting: &Setting, reason: &Reason, values: &Values) -> bool {
         _ => flag.asks_for_protection(text) && !is_in_effect(flag, text, values),
     };
     is_lost && !is_replaced_preset(setting, reason, values) && !belongs_to_script(setting, values)
+}
+
+/// Whether `flag` would make a port with TLS demand certificates, and nothing else does.
+fn leaves_port_open(flag: &Flag, values: &Values) -> bool {
+    [CLIENT_FLAGS, PEER_FLAGS].iter().any(|side| {
+        let is_open = values.get(&side.trusted_ca_file).is_empty() && !values.is_given(&side.client_cert_auth.flag);
+        (flag.is(&side.trusted_ca_file) || flag.is(&side.client_cert_auth)) && side.has_certificate(values) && is_open
+    })
 }
 
 /// The missing flag without which `flag` has no effect.
@@ -142,6 +151,10 @@ fn doubt(flag: &Flag, values: &Values) -> Option<Reason> {
     }
 
     match values.value(flag) {
+        _ if sets_lifetime_of_other_tokens(flag, values) => Some(Reason::LifetimeOfOtherTokens),
+        Value::Duration(time) if flag.is(&flags::SCRUB_INTERVAL) && time.non_negative().is_none() => {
+            Some(Reason::Flawed(Flaw::Negative))
+        }
         Value::Text(text) if text.is_empty() => is_meant_to_have_value(flag, values).then_some(Reason::Empty),
         Value::Texts(texts) if texts.is_empty() => is_meant_to_have_value(flag, values).then_some(Reason::Empty),
         Value::Text(location) if flag.is(&flags::ARCHIVE) => Flaw::of_location(location)
@@ -151,6 +164,18 @@ fn doubt(flag: &Flag, values: &Values) -> Option<Reason> {
         Value::Text(path) if flag.is_in(flags::CREATED_PATHS) => Flaw::of_path(path).map(Reason::Flawed),
         Value::Texts(names) => names.iter().find_map(|name| Flaw::of_name(name)).map(Reason::Flawed),
         _ => None,
+    }
+}
+
+/// Whether `flag` gives tokens a lifetime, but only in the way that the other kind of token reads.
+fn sets_lifetime_of_other_tokens(flag: &Flag, values: &Values) -> bool {
+    let token = values.get(&flags::AUTH_TOKEN);
+    let has_option = token.split(',').any(|option| option.starts_with("ttl="));
+    let has_flag = !values.is_default(&flags::AUTH_TOKEN_TTL.flag);
+    match token.split(',').next() {
+        Some("simple") => flag.is(&flags::AUTH_TOKEN) && has_option && !has_flag,
+        Some("jwt") => flag.is(&flags::AUTH_TOKEN_TTL) && has_flag && !has_option,
+        _ => false,
     }
 }
 

@@ -8,6 +8,7 @@ use super::flags::{self, FLAGS, Flag, Kind};
 /// plausible guesses.
 const OTHER_NAMES: &[(&str, Flag)] = &[
     ("ca-file", flags::TRUSTED_CA_FILE.flag),
+    ("client-trusted-ca-file", flags::TRUSTED_CA_FILE.flag),
     ("peer-ca-file", flags::PEER_TRUSTED_CA_FILE.flag),
     ("crl-file", flags::CLIENT_CRL_FILE.flag),
     ("allowed-hostname", flags::CLIENT_CERT_ALLOWED_HOSTNAME.flag),

@@ -167,6 +167,27 @@ fn a_name_that_is_written_as_a_section_is_reported() {
 }
 
 #[test]
+fn a_variable_that_leaves_a_port_with_tls_open_is_reported() {
+    let tls = "--auto-tls --listen-client-urls=https://localhost:1 --advertise-client-urls=https://localhost:1";
+    for name in ["ETCD_TRUSTED_CA_FILE", "ETCD_CLIENT_CERT_AUTH"] {
+        assert_reported(tls, &[(name, "")], "", &[name, "is empty"]);
+        assert_eq!(outcome("", &[(name, "")], "").1, [""; 0]);
+    }
+    assert_eq!(outcome(tls, &[("ETCD_TRUSTED_CA_FILE", ""), ("ETCD_CLIENT_CERT_AUTH", "false")], "").1, [""; 0]);
+    assert_reported(tls, &[("ETCD_CLIENT_TRUSTED_CA_FILE", "/a")], "", &["rename it to ETCD_TRUSTED_CA_FILE"]);
+}
+
+#[test]
+fn a_time_that_has_no_effect_is_reported() {
+    assert_reported("--scrub-interval=-1h", &[], "", &["--scrub-interval is negative"]);
+    assert_reported("--auth-token=simple,ttl=10s", &[], "", &["--auth-token does not set the lifetime"]);
+    assert_reported("--auth-token=jwt --auth-token-ttl=9", &[], "", &["--auth-token-ttl does not set the lifetime"]);
+    for line in ["--scrub-interval=0", "--auth-token-ttl=9", "--auth-token=jwt,ttl=9s --auth-token-ttl=9"] {
+        assert_eq!(outcome(line, &[], "").1, [""; 0], "{line}");
+    }
+}
+
+#[test]
 fn guessed_and_old_names_are_reported() {
     for (variable, part) in [
         (("KVORUM_ENABLE_AUTH", "true"), "rename it to KVORUM_REQUIRE_AUTH"),
