@@ -146,6 +146,16 @@ fn no_repair_begins_that_could_cost_the_quorum_or_get_stuck() {
         obstacle(|local, _| local.room.log_free_bytes = Some(0)),
         Obstacle::NoRoom { needed: SPARE_BYTES, free: 0 }
     );
+    assert_eq!(obstacle(|local, _| local.room.unmovable = Some("wal".into())), Obstacle::Unmovable("wal".into()));
+    fn beside_etcd(local: &mut Local, survey: &mut Survey) {
+        local.room = Room { free_bytes: Some(0), database_bytes: 1, ..Room::default() };
+        survey.0.values_mut().for_each(|witness| witness.standing = None);
+    }
+    assert_eq!(obstacle(beside_etcd), Obstacle::NoRoom { needed: SPARE_BYTES + 2, free: 0 });
+    assert_eq!(
+        obstacle(|_, survey| survey.0.last_entry().expect("it answers").get_mut().cluster.cluster_id += 1),
+        Obstacle::SeveralClusters
+    );
 
     let learner = Member { is_learner: true, ..member(4) };
     let survey = survey_of(&[member(1), member(2), member(3), learner.clone()]);
@@ -253,4 +263,58 @@ fn the_note_of_release_0_2_keeps_its_format() {
         let note: Note = serde_json::from_str(&stored).expect("the note is read");
         assert_eq!(serde_json::to_string(&note).expect("the note is written"), stored);
     }
+}
+
+#[test]
+fn each_step_checks_again_that_the_cluster_can_take_it() {
+    let note = begun(&local(), &three());
+    let at = |stage| Local { note: Some(note.at(stage)), remains: Remains::Nothing, ..local() };
+    let mut weakened = three();
+    third(&mut weakened).is_damaged = true;
+    assert!(matches!(next_step(&at(Stage::Removing), &weakened), Step::Wait(Obstacle::TooFewVoters { .. })));
+    weakened.0.values_mut().for_each(|witness| witness.cluster.cluster_id += 1);
+    assert_eq!(next_step(&at(Stage::Removing), &weakened), Step::Wait(Obstacle::ClusterHasChanged));
+
+    let learner = Member { is_learner: true, ..member(4) };
+    let no_room = Obstacle::TooManyLearners(learner.clone());
+    let members = [member(1), member(2), member(3), learner.clone()];
+    assert_eq!(next_step(&at(Stage::Joining), &survey_of(&members[1..])), Step::Wait(no_room.clone()));
+    let mut survey = survey_of(&members);
+    assert_eq!(check_stop(&local(), OWN, survey.current_list(CLUSTER_ID).expect("a list"), &survey), Err(no_room));
+
+    third(&mut survey).is_damaged = true;
+    assert!(matches!(promotion(CLUSTER_ID, learner.id, &survey), Err(Obstacle::TooFewVoters { .. })));
+}
+
+#[test]
+fn a_learner_is_replaced_beside_a_single_healthy_voter() {
+    let mut survey = survey_of(&[Member { is_learner: true, ..member(1) }, member(2), member(3), member(4)]);
+    survey.0.pop_last();
+    third(&mut survey).is_damaged = true;
+    assert!(matches!(next_step(&local(), &survey), Step::Save(_)));
+}
+
+#[test]
+fn damage_to_the_files_of_the_new_member_ends_the_repair() {
+    let local = Local { note: Some(begun(&local(), &three()).at(Stage::Joining)), ..local() };
+    assert_eq!(begun(&local, &three()).pending, None);
+}
+
+#[test]
+fn an_old_log_that_a_rebuild_has_revealed_is_repaired_on_the_same_day() {
+    let origin = Origin { owner: Some((CLUSTER_ID, OWN)), members: [OWN].into(), ..Origin::default() };
+    let note = Some(Note { began_unix_seconds: local().unix_seconds, pending: None, is_rebuild: true });
+    let local = Local { remains: Remains::Files(origin), note, ..local() };
+    assert_eq!(begun(&local, &three()).began_unix_seconds, local.unix_seconds + 1);
+}
+
+#[test]
+fn files_of_a_former_id_replace_its_successor_but_join_as_a_member_that_has_never_run() {
+    let old_id = |listed: Member| {
+        let local = Local { reached_as: [(CLUSTER_ID, listed.id)].into(), ..local() };
+        begun(&local, &survey_of(&[listed, member(2), member(3)])).pending.expect("a replacement").old_id
+    };
+    let successor = successor_id(&member(1));
+    assert_eq!(old_id(Member { id: successor, ..member(1) }), successor);
+    assert_eq!(old_id(Member { id: MemberId(9), client_urls: Vec::new(), ..member(1) }), OWN);
 }

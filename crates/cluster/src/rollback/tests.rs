@@ -230,3 +230,40 @@ fn the_note_of_release_0_2_keeps_its_format() {
         assert_eq!(serde_json::to_string(&note).expect("the note is written"), stored);
     }
 }
+
+#[test]
+fn the_only_voter_and_a_log_without_an_election_cannot_resume() {
+    let alone = PeerMembers { members: vec![member(1)], ..cluster() };
+    for (term, cluster) in [(2, alone), (BOOTSTRAP_TERM.0, cluster())] {
+        let step = next_step(&standing(1, term, 10, true), &cluster, &Survey::default(), &PeerPort::default());
+        assert_eq!(step, Step::Replace);
+    }
+}
+
+#[test]
+fn a_quorum_is_judged_only_once_it_knows_where_its_term_began() {
+    let step = step_after(|_, third| (third.is_current, of(third).term) = (true, Term(4)));
+    assert_eq!(step, Step::Wait(Obstacle::Election));
+}
+
+#[test]
+fn nobody_resumes_before_a_running_voter_has_noticed_its_own_loss() {
+    let step = step_after(|second, third| {
+        *of(second) = standing(2, 2, 12, false);
+        of(third).confirmed.insert(MemberId(2), LogIndex(20));
+    });
+    assert_eq!(step, Step::Wait(Obstacle::Unaware(member(2))));
+}
+
+#[test]
+fn the_voters_do_not_resume_beside_a_learner_with_newer_data() {
+    let mut cluster = cluster();
+    cluster.members[2].is_learner = true;
+    let answers = [standing(2, 2, 20, true), standing(3, 3, 30, false)].map(|standing| {
+        let url = member(standing.member_id.0).peer_urls.remove(0);
+        (url, Witness { cluster: cluster.clone(), is_current: false, standing: Some(standing) })
+    });
+    let port = PeerPort { listened: LATE_CALLS_TIME, ..PeerPort::default() };
+    let step = next_step(&standing(1, 2, 10, true), &cluster, &Survey(answers.into()), &port);
+    assert_eq!(step, Step::Wait(Obstacle::NewerLearner(cluster.members[2].clone())));
+}

@@ -572,3 +572,57 @@ fn a_member_at_the_address_of_another_cluster_stops() {
         }
     }
 }
+
+#[test]
+fn a_founder_recognizes_a_member_that_was_added_in_its_place() {
+    let answers = [list(OTHER, &[replacement(), started(2)])];
+    assert!(matches!(decide(&founding(3, false, &answers)), Verdict::StayOut(Objection::ExpectedToJoin { .. })));
+
+    // This start has begun to join as that member.
+    let marked = Member { client_urls: vec![StartMark::default().add_to("http://b1:2379")], ..replacement() };
+    let verdict = decide(&founding(3, false, &[list(OTHER, &[marked, started(2)])]));
+    assert!(matches!(verdict, Verdict::Join { member_id: MemberId(9), .. }), "{verdict:?}");
+}
+
+#[test]
+fn a_founder_joins_a_restored_cluster_that_has_entries_but_has_not_served() {
+    let (history, log_holders) = (Some(HistoryName(5)), [MemberId(2)].into());
+    let restored = PeerMembers { history, log_holders, ..cluster(OWN, &[1, 2, 3].map(founder)) };
+    assert!(matches!(decide(&founding(3, false, &[Answer::Cluster(restored)])), Verdict::Join { .. }));
+}
+
+#[test]
+fn the_data_of_a_removed_member_are_neither_forced_nor_converted() {
+    for is_forced in [true, false] {
+        let removed = Data { removed: [MemberId(1)].into(), needs_conversion: !is_forced, ..data(3) };
+        let mut evidence = evidence(Disk::Data(removed), Intent::Join, &[]);
+        evidence.flags.is_forced = is_forced;
+        assert_eq!(decide(&evidence), Verdict::StayOut(Objection::Removed));
+    }
+}
+
+#[test]
+fn only_a_lone_or_moved_member_listens_for_callers_before_it_serves() {
+    let waits = Verdict::Wait(Pending::Callers);
+    for (members, address, verdict) in [(1, 1, waits.clone()), (3, 7, waits), (3, 1, Verdict::Serve)] {
+        let mut evidence = running(data(members), led(), &[]);
+        (evidence.flags.peer_urls, evidence.peer_port.listened) = (vec![url(address)], Duration::ZERO);
+        assert_eq!(decide(&evidence), verdict);
+    }
+}
+
+#[test]
+fn a_cluster_that_has_never_served_stops_no_only_voter() {
+    assert_eq!(decide(&running(data(1), led(), &[list(OWN, &[1, 2].map(founder))])), Verdict::Serve);
+}
+
+#[test]
+fn a_joining_member_that_knows_no_voters_has_lost_no_majority() {
+    assert_eq!(decide(&running(data(0), Running::default(), &[])), Verdict::Serve);
+}
+
+#[test]
+fn a_founder_that_has_run_under_another_name_is_replaced() {
+    let renamed = Member { name: "other".to_owned(), ..started(1) };
+    assert_eq!(decide(&founding(3, false, &[list(OWN, &[renamed.clone(), started(2)])])), lost(OWN, renamed));
+}

@@ -6,11 +6,12 @@ mod scene;
 
 use kvorum_api::HistoryName;
 use kvorum_cluster::repair::Note;
+use kvorum_cluster::survey::Standing;
 use kvorum_cluster::verdict::Answer;
 
 use self::scene::*;
 use super::*;
-use crate::reading::Rebuild;
+use crate::reading::{OlderCopy, Rebuild};
 
 #[test]
 fn a_sound_disk_restarts_without_a_question() {
@@ -107,4 +108,35 @@ fn an_ignored_force_flag_neither_overrides_a_refusal_nor_prevents_a_repair() {
     let scene = Scene::new(damaged(Rebuild::Impossible)).with_auto_repair().forced();
     assert!(matches!(scene.action(), Action::Change(Change::SaveRepair(_))));
     assert_eq!(Scene { running: Vec::new(), ..scene }.action(), Action::Exit(Exit::Loss("damaged".to_owned())));
+}
+
+#[test]
+fn a_forced_start_reads_once_and_waits_for_dead_machines_once() {
+    let (reading_time, asking_time) = (Duration::from_secs(10), Duration::from_secs(2));
+    let alone = Data { members: [(member(1).id, member(1))].into(), ..data() };
+    for (data, milliseconds) in [(alone, 10_000), (data(), 12_000)] {
+        let scene = Scene { running: Vec::new(), reading_time, asking_time, ..Scene::new(Contents::Sound(data)) };
+        assert_eq!(scene.forced().outcome(), Some((Action::Run(Permit::Force), milliseconds)));
+    }
+}
+
+#[test]
+fn files_that_name_no_members_are_forced_only_after_the_time_for_callers() {
+    let scene = Scene { configured_urls: Vec::new(), ..Scene::new(damaged(Rebuild::Impossible)).forced() };
+    assert!(matches!(scene.outcome(), Some((Action::Exit(_), 1_200..1_450))));
+}
+
+#[test]
+fn data_of_etcd_at_another_address_are_refused_after_the_time_for_callers() {
+    let mut scene = Scene::new(Contents::Sound(Data { needs_conversion: true, ..data() }));
+    scene.flags.peer_urls = member(9).peer_urls;
+    assert!(matches!(scene.outcome(), Some((Action::Exit(Exit::Refusal(_)), 1_200..1_450))));
+}
+
+#[test]
+fn an_older_copy_that_cannot_resume_counts_as_damaged() {
+    let otherwise = damaged(Rebuild::Impossible);
+    let copy = OlderCopy { data: data(), standing: Standing::default(), cluster: data().to_list(), otherwise };
+    let action = Scene::new(Contents::OlderCopy(Box::new(copy))).action();
+    assert_eq!(action, Action::Exit(Exit::Loss("damaged".to_owned())));
 }

@@ -4,6 +4,7 @@ use kvorum_api::MemberId;
 use kvorum_cluster::bootstrap::{BootstrapError, BootstrapPlan};
 use kvorum_cluster::start_mark::StartMark;
 use kvorum_cluster::verdict::Answer;
+use kvorum_store::Member;
 
 use super::*;
 
@@ -126,4 +127,34 @@ fn a_volume_that_is_mounted_while_the_repair_waits_is_used() {
 
     scene.mount(Contents::Sound(data()), None);
     assert_eq!((scene.step(process), process.start.loss()), (Some(Action::Run(Permit::Restart)), None));
+}
+
+#[test]
+fn a_founder_looks_at_its_disk_again_just_before_it_founds() {
+    let mut scene = Scene { asking_time: Duration::from_millis(1), ..beside(&[]) };
+    scene.disk.push((1, Contents::Sound(data())));
+    assert_eq!(scene.action(), Action::Run(Permit::Restart));
+}
+
+#[test]
+fn a_waiting_member_joins_as_the_learner_that_an_operator_adds_in_its_place() {
+    for waits_for_founders in [true, false] {
+        let mut scene = Scene { waits_for_founders, has_met_cluster: true, ..beside(&[2]) };
+        scene.flags.repairs_itself = !waits_for_founders;
+        let process = &mut scene.begin();
+        assert_eq!(scene.step(process), None);
+
+        scene.running.push(3);
+        let peer_urls = member(1).peer_urls;
+        scene.list.members[0] = Member { id: MemberId(9), peer_urls, is_learner: true, ..Member::default() };
+        match scene.step(process) {
+            Some(Action::Run(Permit::First { plan: BootstrapPlan::Join { member_id, remotes, .. }, .. })) => {
+                assert_eq!((waits_for_founders, member_id, remotes), (true, MemberId(9), scene.list.members));
+            }
+            Some(Action::Send(letter)) => {
+                assert_eq!((waits_for_founders, letter.message.sender()), (false, MemberId(9)))
+            }
+            other => panic!("{other:?}"),
+        }
+    }
 }

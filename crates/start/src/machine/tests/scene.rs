@@ -51,6 +51,8 @@ pub struct Scene {
     pub has_late_log: bool,
     /// How long a reading of the contents takes.
     pub reading_time: Duration,
+    /// How long a round of questions takes.
+    pub asking_time: Duration,
     /// The peer URL of m1 leads to this process.
     pub is_in_place: bool,
     /// The member list that the running members give.
@@ -85,6 +87,7 @@ impl Scene {
             damaged_peer: None,
             has_late_log: false,
             reading_time: Duration::ZERO,
+            asking_time: Duration::ZERO,
             is_in_place: true,
             list: data().to_list(),
             starting: Vec::new(),
@@ -165,7 +168,10 @@ impl Scene {
                     Event::Read(Box::new(reading))
                 }
                 Action::Plan => Event::Planned(self.plan.clone().map(|plan| (plan, None))),
-                Action::Ask(questions) => Event::Heard(Box::new(self.answer(*now, questions))),
+                Action::Ask(questions) => {
+                    *now += self.asking_time;
+                    Event::Heard(Box::new(self.answer(*now, questions)))
+                }
                 Action::Wait { pause, .. } => {
                     *now += *pause;
                     Event::Done
@@ -205,6 +211,7 @@ impl Scene {
         }
         if self.is_in_place {
             heard.reached_as = BTreeSet::from([(CLUSTER, MemberId(1))]);
+            heard.reached_as.extend(questions.own_addresses.iter().map(|own| (own.cluster_id, own.member_id)));
         }
         heard
     }
