@@ -92,6 +92,7 @@ impl Snapshots {
 
         // Mark the database before raft can install it, so that a start after a crash knows where it came from.
         prepared.generation.mark_received()?;
+        wait_for_leader(core);
         *self.prepared.lock() = Some(prepared);
         core.with_raft(|raft, _, output| raft.handle_message(message, output));
         // If raft has accepted the snapshot, this round installs it, unless the log thread has already done so.
@@ -140,6 +141,14 @@ impl Snapshots {
         let received = Received::with(&config, &*generation.received(), revisions)?;
         Ok(Prepared { generation, received })
     }
+}
+
+/// Waits until the member follows a leader, for at most an election timeout. Just after a start, raft drops a leader's
+/// messages while it compares logs with the other voters. A dropped `MsgSnap` would cost a second transfer.
+fn wait_for_leader(core: &Core) {
+    let cluster = &core.config.cluster;
+    let deadline = Instant::now() + cluster.election_timeout;
+    while core.leader().is_none() && Instant::now() < deadline && core.lifecycle.sleep(cluster.heartbeat_interval) {}
 }
 
 /// Describes a database that has entries after the `announced` one. Refuses a database that lacks entries.

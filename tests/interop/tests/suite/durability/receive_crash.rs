@@ -114,6 +114,25 @@ async fn a_follower_is_killed_while_it_saves_a_database_file() {
     kill_at_each_step(&programs, Some(&etcd), FILE_STEPS).await;
 }
 
+/// The follower ignores its leader for three heartbeats, because the third voter is silent.
+#[tokio::test]
+async fn a_database_that_arrives_just_after_a_start_is_sent_once() {
+    let kvorum = Program::new("kvorum", &tools::server_under_test());
+    let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &[&FLAGS[..], &[SMALL_SEGMENTS]].concat()).await;
+    cluster.move_leader(0).await;
+    cluster.members[VICTIM].kill();
+    for _ in 0..PUTS {
+        cluster.client(0).put("key", [0; VALUE_BYTES]).await;
+    }
+    cluster.members[0].until_logged("purged").await;
+    cluster.members[1].kill();
+
+    let victim = &mut cluster.members[VICTIM];
+    victim.set_flags(vec!["--heartbeat-interval=1000".to_owned(), "--election-timeout=20000".to_owned()]);
+    victim.restart().expect("it serves");
+    assert_eq!(victim.log().matches("receiving database snapshot").count(), 1, "{}", victim.log());
+}
+
 /// Returns the victim's log. The leader is `etcd` if that is given, and else Kvorum.
 async fn kill_at_each_step(programs: &Programs, etcd: Option<&Path>, steps: &[Step]) -> String {
     let kvorum = Program::new("kvorum", &programs.server);
