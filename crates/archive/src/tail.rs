@@ -71,14 +71,14 @@ impl Tail {
     }
 
     /// Adds an applied entry to the tail. Call this for every entry, in log order. `time` must not be earlier than the
-    /// entry's commit.
+    /// entry's commit. The caller must still hold the store's writer.
     pub fn record(&self, changes: EntryChanges, fingerprint: u32, time: SystemTime) {
         let position = changes.position;
         let revision = changes.revision;
         let bytes = changes.bytes() + changes.len() * size_of::<Operation>();
         // Drop the changes of a huge entry, so that they do not evict the earlier entries. Those entries may hold the
         // last state before a large deletion.
-        let (changes, bytes) = if bytes <= self.bytes_max / 2 { (Some(changes), bytes) } else { (None, 0) };
+        let (changes, bytes) = if bytes <= self.bytes_max / 2 { (Some(changes.detached()), bytes) } else { (None, 0) };
         let applied = Applied { position, revision, fingerprint, time, changes, bytes: bytes + size_of::<Applied>() };
 
         // The tail's indexes must be consecutive, so the tail starts over if an index was skipped.

@@ -4,6 +4,8 @@
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
+
 use crate::revision::{KvBytes, REVISION_KEY_LENGTH, Revision};
 use crate::tombstones::Tombstones;
 
@@ -106,8 +108,8 @@ impl Operation {
     pub fn expand(&self) -> impl Iterator<Item = Self> {
         let packed = if let Self::AppendTombstones(tombstones) = self { Some(tombstones) } else { None };
         let append =
-            |(revision, value): (_, &[u8])| Self::AppendRevision { revision, tombstone: true, value: value.into() };
-        packed.into_iter().flat_map(Tombstones::iter).map(append).chain(packed.is_none().then(|| self.clone()))
+            |(revision, value): (_, Bytes)| Self::AppendRevision { revision, tombstone: true, value: value[..].into() };
+        packed.into_iter().flat_map(Tombstones::read).map(append).chain(packed.is_none().then(|| self.clone()))
     }
 
     /// The approximate size of the keys and values in this operation.

@@ -18,7 +18,6 @@ use crate::kv::folder::{Folder, FolderQuery, list_folder};
 use crate::kv::hash::{FinishedHash, HashKv, hash_all, hash_kv, visit_revisions};
 use crate::kv::history::{PastEvents, check_not_compacted, history};
 use crate::kv::key_entry::KeyRevision;
-use crate::kv::overlay::Chunk;
 use crate::kv::pending::PendingReply;
 use crate::kv::range::RangeCursor;
 use crate::kv::usage::{SpaceUse, space_use};
@@ -157,8 +156,7 @@ impl Reader {
     /// A revision up to which the backend has certainly committed all changes.
     pub fn stored_revision(&self) -> i64 {
         let current = self.revision();
-        let uncommitted = self.shared.overlay.read().from(Revision::default(), 1);
-        uncommitted.first().map_or(current, |first| current.min(first.revision.main - 1))
+        self.shared.overlay.read().first_revision().map_or(current, |first| current.min(first - 1))
     }
 
     /// Passes the revisions that the index has for the next keys from `from` on to `visit`. Returns the key to continue
@@ -375,15 +373,17 @@ impl Reader {
     pub fn committed(&self, sequence: u64) {
         let mut cleaned = 0;
         loop {
+            // The clean-up reads the deleted keys, which a compaction may drop once they have left the overlay.
+            let deletion = self.shared.overlay.read().committed_deletion(sequence);
+            if let Some(deletion) = deletion {
+                clean_up(&self.shared, &deletion);
+                cleaned = deletion.tombstones.last_revision().main;
+            }
+
             // Drop the evicted items only after the overlay's lock is released, because every put needs that lock.
             let evicted = self.shared.overlay.write().evict(sequence);
-            match evicted {
-                Some(Chunk::Bulk(deletion)) => {
-                    clean_up(&self.shared, &deletion);
-                    cleaned = deletion.tombstones.last_revision().main;
-                }
-                Some(Chunk::Items(_)) => {}
-                None => break,
+            if evicted.is_none() {
+                break;
             }
         }
 

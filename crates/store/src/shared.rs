@@ -29,7 +29,7 @@ const ALL_REVISIONS: i64 = i64::MAX;
 
 pub(crate) struct SharedStore {
     pub(crate) backend: Arc<dyn Backend>,
-    pub(crate) index: RwLock<Index>,
+    pub(crate) index: Arc<RwLock<Index>>,
     pub(crate) overlay: RwLock<Overlay>,
     pub(crate) records: RwLock<RecordOverlay>,
     pub(crate) leases: RwLock<Leases>,
@@ -133,7 +133,7 @@ impl SharedStore {
     pub(crate) fn new(backend: Arc<dyn Backend>, index: Index) -> Self {
         Self {
             backend,
-            index: RwLock::new(index),
+            index: Arc::new(RwLock::new(index)),
             overlay: RwLock::default(),
             records: RwLock::default(),
             leases: RwLock::default(),

@@ -1,39 +1,69 @@
-//! The tombstones of a bulk deletion, packed into one buffer, so that deleting a key needs no allocation of its own.
+//! The tombstones of a bulk deletion, until the backend has committed them.
+//!
+//! A copy of the deleted keys could double the memory of the index, just when an operator deletes keys to make room. So
+//! a run of tombstones only remembers its first and last key, and reads the others from the index when they are needed.
+//! Before a compaction drops them from the index, they must be committed or [copied](Tombstones::keep_copy).
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use parking_lot::RwLock;
 
 use crate::event::key_of;
-use crate::keyspace::key_value::frame_len;
+use crate::keyspace::key_value::{frame_len, put_frame};
+use crate::kv::index::{DeletedKeys, Index, Interval, IntervalEnd};
 use crate::revision::{REVISION_KEY_LENGTH, Revision};
 
 /// A non-empty run of tombstones with consecutive sub revisions and ascending keys. Cheap to clone.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tombstones(Arc<Packed>);
+#[derive(Clone)]
+pub struct Tombstones(Arc<Run>);
 
-#[derive(Debug, PartialEq, Eq)]
-struct Packed {
+struct Run {
+    index: Arc<RwLock<Index>>,
     first: Revision,
     count: usize,
-    /// The stored records, one after another. Each is a `KeyValue` with only the key.
-    records: Box<[u8]>,
-    /// The offset of the last record in `records`.
-    last_record: usize,
+    record_bytes: usize,
+    first_key: Box<[u8]>,
+    last_key: Box<[u8]>,
+    copy: OnceLock<Bytes>,
 }
 
 impl Tombstones {
-    pub(crate) fn new(first: Revision, count: usize, records: &[u8], last_record: usize) -> Self {
-        Self(Arc::new(Packed { first, count, records: records.into(), last_record }))
+    pub(crate) fn new(index: &Arc<RwLock<Index>>, first: Revision, deleted: &DeletedKeys) -> Self {
+        Self(Arc::new(Run {
+            index: Arc::clone(index),
+            first,
+            count: deleted.count,
+            record_bytes: deleted.record_bytes,
+            first_key: deleted.first_key[..].into(),
+            last_key: deleted.last_key[..].into(),
+            copy: OnceLock::new(),
+        }))
     }
 
-    /// Iterates over the tombstones: the revision of each, with the record that the backend stores for it.
-    pub fn iter(&self) -> impl Iterator<Item = (Revision, &[u8])> {
-        let Packed { first, count, records, .. } = &*self.0;
-        let mut rest = &records[..];
-        (0..*count as i64).map(move |offset| {
-            let (record, after) = rest.split_at(frame_len(key_of(rest).len()));
-            rest = after;
+    /// The revision of each tombstone, with the record that the backend stores for it. Takes the index lock.
+    pub fn read(&self) -> impl Iterator<Item = (Revision, Bytes)> + use<> {
+        self.read_from(&self.0.index.read())
+    }
+
+    /// Like [`Self::read`], for a caller that holds the index lock.
+    pub(crate) fn read_from(&self, index: &Index) -> impl Iterator<Item = (Revision, Bytes)> + use<> {
+        let first = self.0.first;
+        let mut records = self.0.copy.get().cloned().unwrap_or_else(|| self.encode(index));
+        (0..self.0.count as i64).map(move |offset| {
+            let record = records.split_to(frame_len(key_of(&records).len()));
             (Revision::new(first.main, first.sub + offset), record)
         })
+    }
+
+    /// Makes the tombstones readable whatever becomes of the index.
+    pub(crate) fn detach(&self) {
+        self.keep_copy(&self.0.index.read());
+    }
+
+    /// Like [`Self::detach`], for a caller that holds the index lock.
+    pub(crate) fn keep_copy(&self, index: &Index) {
+        self.0.copy.get_or_init(|| self.encode(index));
     }
 
     pub fn count(&self) -> usize {
@@ -41,15 +71,11 @@ impl Tombstones {
     }
 
     pub(crate) fn first_key(&self) -> &[u8] {
-        key_of(&self.0.records)
-    }
-
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.iter().map(|(_, record)| key_of(record))
+        &self.0.first_key
     }
 
     pub(crate) fn last_key(&self) -> &[u8] {
-        key_of(&self.0.records[self.0.last_record..])
+        &self.0.last_key
     }
 
     pub(crate) fn last_revision(&self) -> Revision {
@@ -58,6 +84,35 @@ impl Tombstones {
 
     /// The approximate size of the keys and values that the backend stores for these tombstones.
     pub(crate) fn bytes(&self) -> usize {
-        self.0.count * REVISION_KEY_LENGTH + self.0.records.len()
+        self.0.count * REVISION_KEY_LENGTH + self.0.record_bytes
+    }
+
+    /// The stored records, one after another. Each is a `KeyValue` with only the key.
+    ///
+    /// # Panics
+    /// If the index has lost a tombstone. A commit without it would bring its key back at the next start.
+    fn encode(&self, index: &Index) -> Bytes {
+        let Run { first, count, record_bytes, first_key, .. } = &*self.0;
+        let mut records = Vec::with_capacity(*record_bytes);
+        let mut entries = index.range(&Interval { from: first_key, end: IntervalEnd::Open });
+        for sub in (first.sub..).take(*count) {
+            let deleted = entries.find(|entry| entry.has_revision(Revision::new(first.main, sub)));
+            put_frame(1, deleted.expect("the index keeps uncommitted tombstones").key(), &mut records);
+        }
+        records.into()
+    }
+}
+
+impl PartialEq for Tombstones {
+    fn eq(&self, other: &Self) -> bool {
+        self.read().eq(other.read())
+    }
+}
+
+impl Eq for Tombstones {}
+
+impl std::fmt::Debug for Tombstones {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{} tombstones from {:?}", self.0.count, self.0.first)
     }
 }

@@ -108,6 +108,7 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
                     compact_revision = core.reader.compact_revision(),
                     "compaction stopped waiting for slow readers; their replies fail, and their watches are canceled"
                 ),
+                Ok(CompactionStep::AwaitsCommit) => core.backend.request_commit(),
                 Ok(CompactionStep::Removed) => {}
                 Err(error) => return core.fail(error.to_string()),
             }

@@ -158,8 +158,8 @@ impl Writing<'_> {
                 self.append(REVISIONS, &revision.to_tombstone_key(), value)
             }
             Operation::AppendTombstones(tombstones) => tombstones
-                .iter()
-                .try_for_each(|(revision, value)| self.append(REVISIONS, &revision.to_tombstone_key(), value)),
+                .read()
+                .try_for_each(|(revision, value)| self.append(REVISIONS, &revision.to_tombstone_key(), &value)),
             Operation::RemoveRevision { revision, tombstone: false } => self.remove_revision(&revision.to_key()),
             Operation::RemoveRevision { revision, tombstone: true } => {
                 self.remove_revision(&revision.to_tombstone_key())

@@ -26,6 +26,18 @@ pub struct EntryChanges {
 }
 
 impl EntryChanges {
+    /// Makes the operations independent of the store, from which they may still read deleted keys. Must be called before
+    /// the writer compacts or replaces its state, unless the operations are never read afterwards.
+    #[must_use]
+    pub fn detached(self) -> Self {
+        for operation in &self.operations {
+            if let Operation::AppendTombstones(tombstones) = operation {
+                tombstones.detach();
+            }
+        }
+        self
+    }
+
     /// The entry's writes, in order. Each [`Operation::AppendTombstones`] is unpacked into single tombstones while the
     /// caller iterates, so that this work is done on the caller's thread.
     pub fn operations(&self) -> impl Iterator<Item = Operation> + Send + '_ {

@@ -18,16 +18,24 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use prost::encoding::{decode_varint, encode_varint};
+
 use super::hash::{FinishedHash, KeyHasher, any_key};
+use super::index::Index;
 use super::reader_wait::Wait;
 use super::records::visit_records;
 use super::write::Uncommitted;
 use crate::backend::{BackendError, Operation};
 use crate::revision::Revision;
 use crate::shared::SharedStore;
+use crate::tombstones::Tombstones;
 
 /// In a store with at most this many keys, every compaction is due to compute a hash (`is_hash_due`).
 const ALWAYS_HASHED_KEYS_MAX: u64 = 100_000;
+
+/// Rather than copy more uncommitted tombstones than this, a compaction waits for their commit.
+const COPIED_TOMBSTONE_BYTES_MAX: usize = 1 << 20;
 
 /// Compactions that were requested and are not finished, oldest first; each has a higher revision than the one before.
 pub(crate) struct Compactions {
@@ -79,6 +87,9 @@ pub enum CompactionStep {
     /// The compaction waits for readers that have pinned revisions it would drop, or for its hash job. Report the time
     /// waited with [`crate::Writer::record_wait`].
     Blocked,
+    /// The compaction would drop many tombstones that the backend has yet to read from the index. It continues after
+    /// the next backend commit.
+    AwaitsCommit,
     /// The compaction has given up waiting for readers that have pinned revisions it will drop. Their reads will fail
     /// as compacted.
     CutOff,
@@ -144,7 +155,7 @@ impl HashJob {
 }
 
 /// The revisions that a compaction has dropped from the index, but not yet removed from the backend, each with whether
-/// it is a tombstone. They take less memory here than they did in the index.
+/// it is a tombstone. They are packed into a few bytes each, as they were in the index.
 ///
 /// The revisions are found in key order and needed in revision order. One large sort would block the writer, so each
 /// step adds a sorted run, and `take` merges the runs one revision at a time.
@@ -160,17 +171,33 @@ struct Dropped {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Run {
     next: (Revision, bool),
-    /// The revisions after `next`, in descending order, so that `pop` yields the lowest.
-    rest: Vec<(Revision, bool)>,
+    /// The revisions after `next`. Each is two varints: how far its main revision is above the preceding one, and its
+    /// sub revision with a further, lowest bit for a tombstone.
+    rest: Bytes,
+}
+
+impl Run {
+    fn of(sorted: &[(Revision, bool)]) -> Option<Self> {
+        let mut rest = Vec::new();
+        for ((before, _), (revision, is_tombstone)) in sorted.iter().zip(sorted.get(1..)?) {
+            encode_varint(revision.main.abs_diff(before.main), &mut rest);
+            encode_varint(revision.sub.unsigned_abs() << 1 | u64::from(*is_tombstone), &mut rest);
+        }
+        Some(Self { next: sorted[0], rest: Bytes::copy_from_slice(&rest) })
+    }
+
+    fn unpack_following(&mut self) -> Option<(Revision, bool)> {
+        let distance = decode_varint(&mut self.rest).ok()?.cast_signed();
+        let sub = decode_varint(&mut self.rest).ok()?.cast_signed();
+        Some((Revision::new(self.next.0.main + distance, sub >> 1), sub & 1 == 1))
+    }
 }
 
 impl Dropped {
     fn add(&mut self, mut revisions: Vec<(Revision, bool)>) {
         self.added += revisions.len() as u64;
-        revisions.sort_unstable_by_key(|revision| Reverse(*revision));
-        if let Some(next) = revisions.pop() {
-            self.runs.push(Reverse(Run { next, rest: revisions }));
-        }
+        revisions.sort_unstable();
+        self.runs.extend(Run::of(&revisions).map(Reverse));
     }
 
     /// Removes and returns the lowest revision.
@@ -178,7 +205,7 @@ impl Dropped {
         let mut lowest = self.runs.peek_mut()?;
         self.taken += 1;
         let Reverse(run) = &mut *lowest;
-        match run.rest.pop() {
+        match run.unpack_following() {
             Some(next) => Some(std::mem::replace(&mut run.next, next)),
             None => Some(PeekMut::pop(lowest).0.next),
         }
@@ -293,7 +320,7 @@ impl Compactions {
         shared: &Arc<SharedStore>,
         uncommitted: &mut Uncommitted,
     ) -> Result<(CompactionStep, Option<i64>), BackendError> {
-        use CompactionStep::{Blocked, CutOff, Finished, Quick, Removed};
+        use CompactionStep::{AwaitsCommit, Blocked, CutOff, Finished, Quick, Removed};
         let Some(compaction) = self.queue.front_mut() else { return Ok((Finished, None)) };
         let target = compaction.target;
         match &mut compaction.phase {
@@ -311,6 +338,9 @@ impl Compactions {
                 // target.
                 let purged = shared.purged_revision();
                 if purged < target {
+                    if !release_tombstones(shared, &index, target) {
+                        return Ok((AwaitsCommit, None));
+                    }
                     let idle_timeout = shared.pins.lock().idle_timeout(purged..target);
                     if idle_timeout.is_some_and(|idle_timeout| compaction.wait.continues(idle_timeout)) {
                         return Ok((Blocked, None));
@@ -371,6 +401,17 @@ fn is_hash_due(previous: i64, target: i64, keys: u64) -> bool {
     keys <= ALWAYS_HASHED_KEYS_MAX || period(previous) != period(target)
 }
 
+/// Copies the uncommitted tombstones of bulk deletions that a compaction to `target` may drop from the index. Returns
+/// false if they are too many for that.
+fn release_tombstones(shared: &SharedStore, index: &Index, target: i64) -> bool {
+    let overlay = shared.overlay.read();
+    let are_few = overlay.bulk_tombstones(target).map(Tombstones::bytes).sum::<usize>() <= COPIED_TOMBSTONE_BYTES_MAX;
+    if are_few {
+        overlay.bulk_tombstones(target).for_each(|tombstones| tombstones.keep_copy(index));
+    }
+    are_few
+}
+
 /// Creates the hasher for a compaction to `target`. The hash depends on whether etcd's "keep" set, the revisions up to
 /// `target` that a compaction keeps, is empty. Unlike for `HashKV`, that set here also contains the tombstones exactly
 /// at `target`.
@@ -406,10 +447,11 @@ mod tests {
     fn dropped_revisions_are_taken_in_ascending_order() {
         let mut dropped = Dropped::default();
         for run in [vec![9, 2, 5], vec![], vec![7], vec![1, 8, 3, 6, 4]] {
-            dropped.add(run.into_iter().map(|main| (Revision::new(main, 0), main == 7)).collect());
+            dropped.add(run.into_iter().map(|main| (Revision::new(main << 20, main << 28), main % 3 == 1)).collect());
         }
         let taken: Vec<(Revision, bool)> = std::iter::from_fn(|| dropped.take()).collect();
-        let expected: Vec<(Revision, bool)> = (1..=9).map(|main| (Revision::new(main, 0), main == 7)).collect();
+        let expected: Vec<(Revision, bool)> =
+            (1..=9).map(|main| (Revision::new(main << 20, main << 28), main % 3 == 1)).collect();
         assert_eq!(taken, expected);
         assert!(dropped.is_empty());
     }

@@ -12,7 +12,7 @@ use super::key_entry::Compacted;
 use super::key_order::key_order;
 use super::key_table::{Counted, Entries, Group, KeyTable, Retention};
 use crate::event::checked_key_of;
-use crate::keyspace::key_value::put_frame;
+use crate::keyspace::key_value::frame_len;
 use crate::revision::{KvBytes, Revision};
 
 /// How many items one step of counting keys reads before it releases the index lock. An item is an index entry, or the
@@ -30,10 +30,10 @@ pub(crate) struct Overwritten {
 #[derive(Default)]
 pub(crate) struct DeletedKeys {
     pub(crate) count: usize,
-    /// The encoded tombstones of the deleted keys, concatenated.
-    pub(crate) records: Vec<u8>,
-    /// The offset of the last tombstone in `records`.
-    pub(crate) last_record: usize,
+    /// The size of the encoded tombstones of the deleted keys.
+    pub(crate) record_bytes: usize,
+    pub(crate) first_key: Vec<u8>,
+    pub(crate) last_key: Vec<u8>,
     /// The lease that each deleted key had, or `NONE`, in key order. The list ends with the last key that had a lease.
     /// It stays empty when a lease is revoked, because that whole lease is removed.
     pub(crate) leases: Vec<LeaseId>,
@@ -231,13 +231,13 @@ impl Index {
         const DELETED_BYTES_MAX: usize = 1 << 20;
 
         deleted.count = 0;
-        deleted.records.clear();
+        deleted.record_bytes = 0;
         deleted.leases.clear();
 
         let resume = self.keys.change_slices(interval.from, interval.end_bound(), |entries| {
             KeyEntry::prefetch(&entries[..limit.min(entries.len())]);
             for entry in entries {
-                if limit == 0 || deleted.records.len() >= DELETED_BYTES_MAX {
+                if limit == 0 || deleted.record_bytes >= DELETED_BYTES_MAX {
                     return ControlFlow::Break(entry.key().into());
                 }
                 limit -= 1;
@@ -254,8 +254,11 @@ impl Index {
                     deleted.leases.push(lease);
                 }
 
-                deleted.last_record = deleted.records.len();
-                put_frame(1, entry.key(), &mut deleted.records);
+                if deleted.count == 0 {
+                    entry.key().clone_into(&mut deleted.first_key);
+                }
+                entry.key().clone_into(&mut deleted.last_key);
+                deleted.record_bytes += frame_len(entry.key().len());
                 self.value_bytes -= entry.value_bytes();
                 self.live_keys_so_far -= 1;
                 entry.delete_in_place(Revision::new(first.main, first.sub + deleted.count as i64));

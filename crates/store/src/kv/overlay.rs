@@ -5,9 +5,11 @@
 //! size.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use kvorum_api::LeaseId;
 
+use super::index::Index;
 use crate::backend::Bucket;
 use crate::revision::{KvBytes, Revision};
 use crate::tombstones::Tombstones;
@@ -26,12 +28,12 @@ pub(crate) struct OverlayItem {
 const CHUNK_ITEMS: usize = 256;
 
 /// The tombstones that one step of a bulk deletion has written.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct BulkDeletion {
     pub(crate) tombstones: Tombstones,
     /// The lease that each deleted key had, or `NONE`, in key order. The list ends with the last key that had a lease.
     /// Keys of a revoked lease, and keys that the same log entry had put, count as `NONE`.
-    pub(crate) leases: Box<[LeaseId]>,
+    pub(crate) leases: Arc<[LeaseId]>,
     pub(crate) sequence: u64,
 }
 
@@ -100,8 +102,30 @@ impl Overlay {
         Some(items[position].value.clone())
     }
 
+    /// The main revision of the oldest item.
+    pub(crate) fn first_revision(&self) -> Option<i64> {
+        match self.chunks.front()? {
+            Chunk::Items(items) => items.front().map(|first| first.revision.main),
+            Chunk::Bulk(deletion) => Some(deletion.tombstones.last_revision().main),
+        }
+    }
+
+    /// The tombstones of the bulk deletions up to the main revision `until`.
+    pub(crate) fn bulk_tombstones(&self, until: i64) -> impl Iterator<Item = &Tombstones> {
+        self.chunks.iter().take_while(move |chunk| chunk.last().0.main <= until).filter_map(|chunk| match chunk {
+            Chunk::Items(_) => None,
+            Chunk::Bulk(deletion) => Some(&deletion.tombstones),
+        })
+    }
+
+    /// The oldest chunk, if it is a bulk deletion that the backend commits up to number `sequence` have stored.
+    pub(crate) fn committed_deletion(&self, sequence: u64) -> Option<BulkDeletion> {
+        let Chunk::Bulk(deletion) = self.chunks.front()? else { return None };
+        (deletion.sequence <= sequence).then(|| deletion.clone())
+    }
+
     /// Up to `limit` items, starting at revision `from`.
-    pub(crate) fn from(&self, from: Revision, limit: usize) -> Vec<OverlayItem> {
+    pub(crate) fn from(&self, index: &Index, from: Revision, limit: usize) -> Vec<OverlayItem> {
         let mut found = Vec::new();
         for chunk in self.chunks.range(self.chunk_of(from)..) {
             let left = limit - found.len();
@@ -111,11 +135,11 @@ impl Overlay {
                     found.extend(items.iter().skip_while(|item| item.revision < from).take(left).cloned())
                 }
                 Chunk::Bulk(BulkDeletion { tombstones, sequence, .. }) => {
-                    let records = tombstones.iter().skip_while(|(revision, _)| *revision < from).take(left);
+                    let records = tombstones.read_from(index).skip_while(|(revision, _)| *revision < from).take(left);
                     found.extend(records.map(|(revision, record)| OverlayItem {
                         revision,
                         tombstone: true,
-                        value: record.into(),
+                        value: record[..].into(),
                         sequence: *sequence,
                     }));
                 }
@@ -192,7 +216,7 @@ mod tests {
             let expected = (1..=count).contains(&main).then(|| KvBytes::from([main as u8]));
             assert_eq!(overlay.value(Revision::new(2 * main, 0)), expected);
             assert_eq!(overlay.value(Revision::new(2 * main + 1, 0)), None);
-            let from = overlay.from(Revision::new(2 * main - 1, 0), 3);
+            let from = overlay.from(&Index::new(0), Revision::new(2 * main - 1, 0), 3);
             let from: Vec<i64> = from.iter().map(|item| item.revision.main / 2).collect();
             assert_eq!(from, (main.max(1)..=count).take(3).collect::<Vec<i64>>());
         }
@@ -200,7 +224,7 @@ mod tests {
             while overlay.evict(sequence).is_some() {}
             let first = 100 * (sequence as i64 + 1);
             assert_eq!(overlay.len() as i64, count - first + 1);
-            assert_eq!(overlay.from(Revision::new(0, 0), 1)[0].revision.main, 2 * first);
+            assert_eq!(overlay.first_revision(), Some(2 * first));
         }
         while overlay.evict(u64::MAX).is_some() {}
         assert_eq!(overlay.len(), 0);

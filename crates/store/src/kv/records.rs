@@ -42,7 +42,10 @@ pub(crate) fn visit_records(
     limit: usize,
     visit: &mut dyn FnMut(Revision, bool, Stored<'_>) -> ControlFlow<()>,
 ) -> Result<Option<Revision>, BackendError> {
-    let recent = shared.overlay.read().from(from, limit);
+    let recent = {
+        let index = shared.index.read();
+        shared.overlay.read().from(&index, from, limit)
+    };
     let end = Revision::new(until.saturating_add(1), 0);
     let backend_end = recent.first().map_or(end, |item| item.revision.min(end));
 

@@ -34,12 +34,17 @@ fn recorded_operations_rebuild_the_store() {
         .expect("valid");
     store.commit();
     let revisions = store.backend.records(Bucket::Key);
+    let take = |store: &mut Harness| {
+        let detach = |change| if let Change::Entry(entry) = change { entry.detached() } else { panic!("{change:?}") };
+        Vec::from_iter(store.writer.take_changes().into_iter().map(detach))
+    };
+    let mut entries = take(&mut store);
     store.compact_fully(2);
     store.apply(grant(2)).expect_err("the lease exists");
+    entries.extend(take(&mut store));
 
     let mut seen = Vec::new();
-    for change in store.writer.take_changes() {
-        let Change::Entry(entry) = change else { panic!("{change:?}") };
+    for entry in entries {
         let operations: Vec<Operation> = entry.operations().collect();
         assert_eq!((operations.len(), operations.iter().map(Operation::bytes).sum()), (entry.len(), entry.bytes()));
         seen.push((entry.position.index.0, entry.revision, entry.len()));

@@ -289,6 +289,7 @@ fn a_compaction_shows_how_far_it_has_come_whether_keys_were_overwritten_or_delet
         put(&mut store, 0..1);
         let compaction = Some(CompactionRequest { revision: 4, physical: false });
         store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
+        store.commit();
         let mut tenths = Vec::new();
         while store.writer.compaction_step(1_000).expect("memory does not fail") != CompactionStep::Finished {
             let (done, total) = store.writer.compaction_progress();
@@ -299,6 +300,23 @@ fn a_compaction_shows_how_far_it_has_come_whether_keys_were_overwritten_or_delet
         let search: usize = steps.iter().sum();
         assert!(steps.iter().all(|count| *count > search / 10), "deletes: {deletes}, {steps:?}");
     }
+}
+
+#[test]
+fn a_compaction_leaves_uncommitted_tombstones_in_the_index() {
+    let mut store = Harness::new(config(0), Commits::Manual);
+    put(&mut store, 0..60_000);
+    store.commit();
+    delete(&mut store, &(0..60_000));
+    put(&mut store, 30_000..30_001);
+    let compaction = Some(CompactionRequest { revision: 4, physical: false });
+    store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
+
+    let mut steps = std::iter::repeat_with(|| store.writer.compaction_step(10_000).expect("memory does not fail"));
+    assert_eq!(steps.find(|step| *step != CompactionStep::Quick), Some(CompactionStep::AwaitsCommit));
+    store.commit();
+    store.restart();
+    assert_eq!(store.reader.statistics().keys, 1);
 }
 
 #[test]

@@ -326,8 +326,12 @@ impl Harness {
     }
 
     pub fn compact_fully(&mut self, step: usize) {
-        while self.writer.compaction_step(step).expect("memory does not fail") != CompactionStep::Finished {
-            self.writer.record_wait(std::time::Duration::from_secs(1));
+        loop {
+            match self.writer.compaction_step(step).expect("memory does not fail") {
+                CompactionStep::Finished => return,
+                CompactionStep::AwaitsCommit => self.commit(),
+                _ => self.writer.record_wait(std::time::Duration::from_secs(1)),
+            }
         }
     }
 

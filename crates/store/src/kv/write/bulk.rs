@@ -1,7 +1,7 @@
 //! Bulk deletion: the fast way in which a log entry deletes keys once it has made many changes.
 //!
-//! Deleting a prefix with millions of keys delays every later entry. So the deletion only walks the index, marks each
-//! key in place, and copies the key into packed [`Tombstones`].
+//! Deleting a prefix with millions of keys delays every later entry. So the deletion only walks the index, and marks
+//! each key in place. The backend reads the [`Tombstones`] from there.
 //!
 //! All other work happens later, on other threads. No events are created: watchers of these keys read them from
 //! history. Values are freed, and keys are removed from their leases, after the backend commit ([`clean_up`]).
@@ -13,7 +13,7 @@ use parking_lot::RwLockWriteGuard;
 
 use super::WriteSession;
 use crate::backend::Operation;
-use crate::event::OmittedDeletions;
+use crate::event::{OmittedDeletions, key_of};
 use crate::kv::index::{DeletedKeys, Interval, IntervalEnd};
 use crate::kv::overlay::BulkDeletion;
 use crate::lease::LeaseMove;
@@ -22,7 +22,7 @@ use crate::shared::SharedStore;
 use crate::tombstones::Tombstones;
 
 /// A log entry also turns to bulk deletion once its deleted keys have this size, because each event copies its key.
-const BULK_AFTER_KEY_BYTES: usize = 4 << 20;
+const BULK_AFTER_KEY_BYTES: usize = 1 << 20;
 
 /// The thresholds of bulk deletion, the fast path on which a log entry deletes very many keys without creating events.
 #[derive(Clone, Copy, Debug)]
@@ -83,7 +83,7 @@ impl WriteSession<'_> {
                 to: LeaseId::NONE,
             });
             self.uncommitted.lease_changes.moves.extend(moves);
-            let tombstones = Tombstones::new(first, deleted.count, &deleted.records, deleted.last_record);
+            let tombstones = Tombstones::new(&self.shared.index, first, deleted);
             self.omit_events(&tombstones);
             let leases = deleted.leases[..].into();
             let sequence = self.uncommitted.sequence;
@@ -120,9 +120,10 @@ pub(crate) fn clean_up(shared: &SharedStore, deletion: &BulkDeletion) {
     RwLockWriteGuard::unlock_fair(index);
 
     if !deletion.leases.is_empty() {
+        let records = tombstones.read();
         let mut leases = shared.leases.write();
-        for (key, lease) in tombstones.keys().zip(&deletion.leases) {
-            leases.remove_deleted_key(*lease, key, tombstones.last_revision().main);
+        for ((revision, record), lease) in records.zip(&*deletion.leases) {
+            leases.remove_deleted_key(*lease, key_of(&record), revision.main);
         }
         RwLockWriteGuard::unlock_fair(leases);
     }
