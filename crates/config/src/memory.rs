@@ -21,12 +21,6 @@ pub fn log_bytes_max(segment_bytes: u64) -> u64 {
     segment_bytes.saturating_mul(LOG_SEGMENTS_PER_SNAPSHOT_MAX).min(limit_bytes() / LOG_MEMORY_DIVISOR)
 }
 
-/// The memory for large revisions that are sent to watchers. The events of a revision are in memory together, and a
-/// single deletion can have the whole store as its previous values.
-pub fn watched_revision_bytes_max() -> usize {
-    share_of_limit(1, 4)
-}
-
 /// The share of the memory for the unread watch events of one connection thread.
 pub fn unread_event_bytes_max(threads: usize) -> usize {
     const BYTES_MIN: usize = 8 << 20;

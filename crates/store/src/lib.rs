@@ -55,7 +55,7 @@ pub use kv::change_counts::Census;
 pub use kv::compaction::{CompactionStep, HashJob};
 pub use kv::folder::{Folder, FolderItem, FolderQuery};
 pub use kv::hash::{FinishedHash, HASH_STEP_RECORDS, HashKv};
-pub use kv::history::PastEvents;
+pub use kv::history::{HistoryLimits, PastEvents};
 pub use kv::key_entry::KeyRevision;
 pub use kv::measure::RangeMeasurement;
 pub use kv::pending::{PendingReply, ReplyPieces};

@@ -12,11 +12,11 @@ use parking_lot::RwLockWriteGuard;
 use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
 use crate::error::{HistoryError, ReadError};
-use crate::event::checked_key_of;
+use crate::event::{Event, checked_key_of};
 use crate::kv::change_counts::Census;
 use crate::kv::folder::{Folder, FolderQuery, list_folder};
 use crate::kv::hash::{FinishedHash, HashKv, hash_all, hash_kv, visit_revisions};
-use crate::kv::history::{PastEvents, check_not_compacted, history};
+use crate::kv::history::{HistoryLimits, PastEvents, check_not_compacted, events_of, history};
 use crate::kv::key_entry::KeyRevision;
 use crate::kv::pending::PendingReply;
 use crate::kv::range::RangeCursor;
@@ -180,7 +180,8 @@ impl Reader {
     /// The events from revision `from` on: at most `limit_revisions` complete revisions, and not much more than 1 MiB.
     /// May read the backend.
     pub fn history(&self, from: i64, limit_revisions: usize) -> Result<PastEvents, HistoryError> {
-        self.history_of(&Interest::everything(), from, limit_revisions, &|| true)
+        let limits = HistoryLimits { revisions: limit_revisions, ..HistoryLimits::NONE };
+        self.history_of(&Interest::everything(), from, limits, &|| true)
     }
 
     /// Like [`Self::history`], but returns only the events in `interest`. The limits count the other events too.
@@ -189,10 +190,25 @@ impl Reader {
         &self,
         interest: &Interest,
         from: i64,
-        limit_revisions: usize,
+        limits: HistoryLimits,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<PastEvents, HistoryError> {
-        history(&self.shared, self.pin.as_deref(), interest, from, limit_revisions, is_wanted)
+        history(&self.shared, self.pin.as_deref(), interest, from, limits, is_wanted)
+    }
+
+    /// The next events in `interest` of one main revision, until they reach one of the limits. May read the backend.
+    ///
+    /// A damaged page can hide events from this read, so the caller must compare their total with that of
+    /// [`Self::history_of`].
+    pub fn events_of(
+        &self,
+        interest: &Interest,
+        from: Revision,
+        events_max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Event>, HistoryError> {
+        let events = events_of(&self.shared, interest, from, events_max, bytes_max);
+        self.check_history(from.main).and(events)
     }
 
     /// The value of a key just before `revision`; `None` if the key did not exist or `revision - 1` is compacted. May

@@ -60,6 +60,17 @@ pub struct Watch {
 }
 
 impl Watch {
+    /// Whether the watcher receives this event.
+    pub fn receives(&self, event: &Event) -> bool {
+        let key = event.key();
+        let is_watched = match &self.end {
+            WatchEnd::Single => *self.key == *key,
+            WatchEnd::Before(end) => *self.key <= *key && *key < **end,
+            WatchEnd::Unbounded => *self.key <= *key,
+        };
+        is_watched && self.filters.passes(event.kind) && event.revision.main >= self.minimum_revision
+    }
+
     /// Whether the watcher may watch one of the keys that `revision` has deleted in bulk, without creating events. Only
     /// the lowest and the highest of those keys are known, so true can be a false alarm. Such a watcher must read that
     /// revision from history.

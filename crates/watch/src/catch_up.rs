@@ -67,15 +67,9 @@ struct Prefetched {
 }
 
 pub(super) async fn run(inner: Rc<Inner>, history: Rc<dyn HistorySource>) {
-    let mut releases = inner.large_memory.releases();
     let mut task =
         CatchUp { inner, history, schedule: Schedule::default(), prefetched: None, deliveries: Deliveries::default() };
     loop {
-        if releases.has_changed().is_ok_and(|has_changed| has_changed) {
-            releases.mark_unchanged();
-            task.inner.state.borrow_mut().unpark_for_memory();
-        }
-
         match task.next_group() {
             Some(group) => {
                 task.advance(group).await;
@@ -83,11 +77,7 @@ pub(super) async fn run(inner: Rc<Inner>, history: Rc<dyn HistorySource>) {
             }
             None => {
                 task.prefetched = None;
-                tokio::select! {
-                    biased;
-                    () = task.inner.catch_up.wake.notified() => {}
-                    _ = releases.changed() => releases.mark_changed(),
-                }
+                task.inner.catch_up.wake.notified().await;
             }
         }
     }
@@ -135,7 +125,7 @@ impl CatchUp {
                 Ok(group) => self.release(group),
                 Err((group, failure)) => self.handle_failure(group, &failure),
             }
-            return large::free(&self.inner, window.batches).await;
+            return;
         }
         self.release(group);
     }
@@ -269,7 +259,7 @@ impl CatchUp {
             if slice.is_large {
                 drop(previous);
                 let history = self.source(pin.as_ref());
-                let delivered = large::deliver(&self.inner, history, group, &window.batches[start]).await;
+                let delivered = large::deliver(&self.inner, history, group, window, start).await;
                 delivered.map_err(|failure| (group, failure))?;
             } else {
                 self.deliver(group, window, &previous);
@@ -340,7 +330,9 @@ impl CatchUp {
         let registry = &state.groups[group].registry;
         self.deliveries.clear();
         for (index, batch) in batches.iter().enumerate().take(end).skip(start) {
-            if self.deliveries.len() >= enough || batch.events.len() > state.config.limits.deliveries_per_turn {
+            // The read has left out the events of an empty batch.
+            let is_large = batch.events.is_empty() || batch.events.len() > state.config.limits.deliveries_per_turn;
+            if self.deliveries.len() >= enough || is_large {
                 return index;
             }
             let number = u32::try_from(index).expect("a window is small");

@@ -1,24 +1,17 @@
 //! Encodes watch responses. An event's `KeyValue` is already encoded and shared by all its watchers; only the few bytes
 //! around it are written here. The output is byte for byte what a protobuf library writes for `WatchResponse`.
 
-use bytes::Bytes;
 use kvorum_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use kvorum_api::prost::Message;
 use kvorum_api::prost::length_delimiter_len;
-use kvorum_api::status::MESSAGE_BYTES_MAX;
-use kvorum_store::{Event, EventKind, KvBytes};
+use kvorum_store::{Event, EventKind, KvBytes, Previous};
 
 use super::HeaderSource;
-use super::large_memory::Reservation;
 use super::outbox::{OutboxHandle, Sink};
 
 /// The maximum size of a response that combines several revisions. gRPC clients accept 4 MiB by default; the margin
 /// lets a proxy replace the watch id with a longer one.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024 - 16;
-
-/// The size of the buffers in which a large watch response is stored. Small buffers would waste memory, because every
-/// watch stream that sends the response queues a reference to each buffer.
-const PIECE_BYTES: usize = 256 * 1024;
 
 const TAG_HEADER: u8 = 1 << 3 | 2;
 const TAG_WATCH_ID: u8 = 2 << 3;
@@ -27,6 +20,9 @@ const TAG_EVENTS: u8 = 11 << 3 | 2;
 const TAG_EVENT_TYPE: u8 = 1 << 3;
 const TAG_EVENT_KV: u8 = 2 << 3 | 2;
 const TAG_EVENT_PREVIOUS: u8 = 3 << 3 | 2;
+
+/// The field which says that a further fragment follows.
+pub(super) const FRAGMENT_FLAG: &[u8] = &[TAG_FRAGMENT, 1];
 
 /// A small buffer that needs no allocation. It is large enough for an encoded response header.
 #[derive(Clone, Copy)]
@@ -94,7 +90,16 @@ pub(super) struct EventRef<'a> {
     pub(super) previous: Option<&'a KvBytes>,
 }
 
-impl EventRef<'_> {
+impl<'a> EventRef<'a> {
+    /// For an event that carries its previous value, if it has one.
+    pub(super) fn of(event: &'a Event, wants_previous: bool) -> Self {
+        let previous = match &event.previous {
+            Previous::Known(kv) if wants_previous && !event.created => Some(kv),
+            _ => None,
+        };
+        Self { event, previous }
+    }
+
     /// The length of the `Event` message.
     fn message_length(&self) -> usize {
         let kind = if self.event.kind == EventKind::Delete { 2 } else { 0 };
@@ -123,7 +128,7 @@ impl EventRef<'_> {
     }
 
     #[inline]
-    fn write(&self, sink: &mut impl Sink) {
+    pub(super) fn write(&self, sink: &mut impl Sink) {
         sink.put(self.head().as_slice());
         sink.put_shared(&self.event.kv);
         if let Some(previous) = self.previous {
@@ -147,7 +152,7 @@ pub(super) struct ResponseShape<'a> {
 
 impl ResponseShape<'_> {
     #[inline]
-    fn watch_id_field(&self) -> SmallBuffer {
+    pub(super) fn watch_id_field(&self) -> SmallBuffer {
         let mut field = SmallBuffer::new();
         if self.watch_id != 0 {
             field.push(TAG_WATCH_ID);
@@ -188,7 +193,7 @@ pub(super) fn append_events(outbox: &OutboxHandle, shape: ResponseShape<'_>, eve
             writer.put(shape.header_field.as_slice());
             writer.put(watch_id.as_slice());
             if more {
-                writer.put(&[TAG_FRAGMENT, 1]);
+                writer.put(FRAGMENT_FLAG);
             }
             for entry in events {
                 entry.write(writer);
@@ -217,128 +222,6 @@ pub(super) fn append_events(outbox: &OutboxHandle, shape: ResponseShape<'_>, eve
         rest = &rest[count..];
     }
     appended
-}
-
-/// A response for a revision with very many events. It is encoded event by event, outside the stream's outbox, so that
-/// the thread can do other work in between. The bytes equal those that [`append_events`] writes.
-pub(super) struct LargeResponse {
-    /// The encoded header and watch id, with which every fragment begins.
-    base: Vec<u8>,
-    fragment_bytes: usize,
-    /// The events so far, divided into fragments. Never empty.
-    fragments: Vec<Fragment>,
-}
-
-/// The encoded events of one fragment of a `LargeResponse`.
-#[derive(Clone, Default)]
-struct Fragment {
-    pieces: Vec<Bytes>,
-    tail: Vec<u8>,
-    length: usize,
-    events: usize,
-}
-
-impl Fragment {
-    fn close_tail(&mut self) {
-        if !self.tail.is_empty() {
-            self.pieces.push(Bytes::copy_from_slice(&self.tail));
-            self.tail.clear();
-        }
-    }
-}
-
-impl Sink for Fragment {
-    fn put(&mut self, bytes: &[u8]) {
-        self.tail.extend_from_slice(bytes);
-        if self.tail.len() >= PIECE_BYTES {
-            self.close_tail();
-        }
-    }
-
-    fn put_piece(&mut self, bytes: Bytes) {
-        self.close_tail();
-        self.pieces.push(bytes);
-    }
-
-    fn share_bytes_min(&self) -> usize {
-        PIECE_BYTES
-    }
-}
-
-impl LargeResponse {
-    pub(super) fn new(shape: ResponseShape<'_>) -> Self {
-        let base = [shape.header_field.as_slice(), shape.watch_id_field().as_slice()].concat();
-        Self { base, fragment_bytes: shape.fragment_bytes.unwrap_or(usize::MAX), fragments: vec![Fragment::default()] }
-    }
-
-    pub(super) fn add(&mut self, event: EventRef<'_>) {
-        let length = event.field_length();
-        let is_full =
-            |last: &Fragment| last.events > 0 && self.base.len() + 2 + last.length + length >= self.fragment_bytes;
-        if let Some(full) = self.fragments.last_mut().filter(|last| is_full(last)) {
-            full.close_tail();
-            let tail = std::mem::take(&mut full.tail);
-            self.fragments.push(Fragment { tail, ..Fragment::default() });
-        }
-        let last = self.fragments.last_mut().expect("there is always a fragment");
-        event.write(last);
-        last.length += length;
-        last.events += 1;
-    }
-
-    pub(super) fn event_bytes(&self) -> usize {
-        self.fragments.iter().map(|fragment| fragment.length).sum()
-    }
-
-    /// Completes the response after its last event. Its memory stays reserved until every stream that shares its
-    /// events has sent them.
-    pub(super) fn finish(&mut self, reservation: Reservation) {
-        let last = self.fragments.last_mut().expect("there is always a fragment");
-        last.close_tail();
-        if let Some(piece) = last.pieces.pop() {
-            last.pieces.push(reservation.tie_to(piece));
-        }
-    }
-
-    /// How many bytes of events gRPC can carry. Only a response without fragments has a limit.
-    pub(super) fn event_bytes_max(&self) -> usize {
-        if self.fragment_bytes == usize::MAX { MESSAGE_BYTES_MAX - self.base.len() } else { usize::MAX }
-    }
-
-    /// Whether the same events would be divided into the same fragments in both responses.
-    pub(super) fn is_divided_like(&self, other: &Self) -> bool {
-        self.fragment_bytes == other.fragment_bytes
-            && (self.fragment_bytes == usize::MAX || self.base.len() == other.base.len())
-    }
-
-    /// Takes over the events of a response that [is divided alike](Self::is_divided_like), without copying them.
-    pub(super) fn share_events_of(&mut self, other: &Self) {
-        self.fragments.clone_from(&other.fragments);
-    }
-
-    /// Appends the [finished](Self::finish) response to the outbox, in fragments if necessary. Returns the number of
-    /// events.
-    pub(super) fn append_to(&self, outbox: &OutboxHandle) -> usize {
-        let length =
-            |fragments: &[Fragment]| self.base.len() + fragments.iter().map(|fragment| fragment.length).sum::<usize>();
-        let events = |fragments: &[Fragment]| fragments.iter().map(|fragment| fragment.events).sum();
-        // `add` divided the events into fragments, allowing two bytes for the fragment flag. If all events stay below
-        // the size limit without that flag, send them as one message.
-        let per_message = if length(&self.fragments) < self.fragment_bytes { self.fragments.len() } else { 1 };
-
-        let mut messages = self.fragments.chunks(per_message).peekable();
-        while let Some(fragments) = messages.next() {
-            let flag: &[u8] = if messages.peek().is_some() { &[TAG_FRAGMENT, 1] } else { &[] };
-            outbox.append(length(fragments) + flag.len(), events(fragments), |writer| {
-                writer.put(&self.base);
-                writer.put(flag);
-                for piece in fragments.iter().flat_map(|fragment| &fragment.pieces) {
-                    writer.put_piece(piece.clone());
-                }
-            });
-        }
-        events(&self.fragments)
-    }
 }
 
 /// Appends a response without events.

@@ -3,9 +3,10 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::rc::Rc;
 
 use kvorum_store::watch::Interest;
-use kvorum_store::{Event, EventBatch, KvBytes, Previous};
+use kvorum_store::{Event, EventBatch, KvBytes, Previous, Revision};
 
 /// A read in progress, which may stop when this future is dropped. It need not be `Send`: it is awaited on the thread
 /// that started it.
@@ -23,6 +24,18 @@ pub struct HistoryWindow {
     /// The store's compact revision before the read. Only a source that holds a pin, which makes a compaction wait,
     /// returns batches below this revision.
     pub compact_revision: i64,
+    /// The number of events of the last batch, if that batch is empty because they are too many; otherwise 0.
+    pub left_out_events: usize,
+}
+
+/// Requests the next events of one large revision.
+#[derive(Clone, Debug)]
+pub struct SliceRequest {
+    pub interest: Interest,
+    /// The events that are returned with their previous values.
+    pub with_previous: Interest,
+    pub from: Revision,
+    pub events_max: usize,
 }
 
 /// Requests the value of a key before a change.
@@ -69,4 +82,12 @@ pub trait HistorySource {
     /// A value is `None` if the key did not exist. As in etcd, it is also `None` for an event at the compact revision,
     /// even if the value is still stored. For an older event, the call fails as compacted.
     fn previous_values(&self, requests: Vec<PreviousRequest>) -> HistoryFuture<Vec<Option<KvBytes>>>;
+
+    /// Returns a slice of a revision: fewer events than requested if they are large, but at least one if any is left.
+    fn slice(&self, request: SliceRequest) -> HistoryFuture<Vec<Event>>;
+
+    /// Returns a source for which compactions keep the events of `revision`, as long as it reports progress.
+    fn keeping(&self, revision: i64) -> Rc<dyn HistorySource>;
+
+    fn record_progress(&self);
 }

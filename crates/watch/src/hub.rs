@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::catch_up::{self, CatchUpSignal};
-use super::large_memory::LargeMemory;
 use super::outbox::{Outbox, OutboxReceiver, OutboxShared, outbox};
 use super::publisher::{PublisherShared, ThreadQueue};
+use super::slices::SliceCache;
 use super::state::HubState;
 use super::{HeaderSource, HistorySource, PROGRESS_INTERVAL_MIN, WatchConfig, WatchPermits};
 
@@ -19,7 +19,7 @@ pub(super) struct Inner {
     pub(super) catch_up: Rc<CatchUpSignal>,
     pub(super) outbox: Rc<OutboxShared>,
     pub(super) queue: Arc<ThreadQueue>,
-    pub(super) large_memory: LargeMemory,
+    pub(super) slices: Rc<SliceCache>,
     /// Set if a panic in `change` may have left `state` inconsistent.
     pub(super) is_broken: Cell<bool>,
 }
@@ -67,7 +67,6 @@ impl WatchHub {
         config.progress_interval = config.progress_interval.max(PROGRESS_INTERVAL_MIN);
         let catch_up = Rc::new(CatchUpSignal::default());
         let outbox = Rc::new(OutboxShared {
-            streams_behind_oversized: RefCell::default(),
             limits: config.limits.clone(),
             thread_bytes: std::cell::Cell::new(0),
             counters: Arc::clone(&queue.counters),
@@ -77,8 +76,7 @@ impl WatchHub {
             HubState::new(config, header, permits, Arc::clone(&shared), Arc::clone(&queue), Rc::clone(&catch_up));
         let state = RefCell::new(state);
         let is_broken = Cell::new(false);
-        let large_memory = shared.large_memory.clone();
-        let inner = Rc::new(Inner { state, catch_up, outbox, queue, large_memory, is_broken });
+        let inner = Rc::new(Inner { state, catch_up, outbox, queue, slices: Rc::default(), is_broken });
         Rc::new(Self { inner, shared, history })
     }
 

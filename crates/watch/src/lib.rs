@@ -10,8 +10,8 @@
 //! A synced watcher can meet three problems: its client does not read, its thread falls behind, or a value for
 //! `prev_kv` is not in memory. In each case the watcher becomes unsynced at the revision that it needs next. So no
 //! event is lost or repeated, and a slow client never delays the apply path. A compaction waits for such a watcher as
-//! long as its client keeps reading (`pin.rs`). A slow client delays other watchers only if they need the memory of its
-//! unread responses for a large revision (`large_memory.rs`).
+//! long as its client keeps reading (`pin.rs`). A large revision is read in `slices.rs`, and encoded as its client
+//! reads (`streamed.rs`), so a slow client delays no other watcher either.
 //!
 //! Work is done in *turns*: bounded portions, between which the thread serves its other requests.
 //!
@@ -22,18 +22,19 @@ mod encode;
 mod history;
 mod hub;
 mod lagging;
-mod large_memory;
 mod outbox;
 mod pin;
 mod publisher;
 mod retries;
+mod slices;
 mod state;
 mod store_history;
 mod stream;
+mod streamed;
 #[cfg(test)]
 mod tests;
 
-pub use history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest};
+pub use history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, SliceRequest};
 pub use hub::WatchHub;
 pub use lagging::{FutureWatcher, LaggingWatcher, WatchingClient};
 pub use outbox::{Outbox, OutboxReceiver};
@@ -108,9 +109,6 @@ pub struct WatchLimits {
     /// counts as full.
     pub thread_bytes: usize,
     pub outbox_bytes_floor: usize,
-    /// Bytes of large revisions from history that are being encoded or wait in outboxes, on all threads together. A
-    /// watcher whose events do not fit waits. If they alone exceed this limit, it is canceled as compacted.
-    pub revision_bytes: usize,
     /// Watchers of one stream; `thread_watchers` limits those of all streams of a thread. A watcher beyond either limit
     /// is canceled at creation with "too many requests". etcd has no such limits.
     pub stream_watches: usize,
@@ -150,7 +148,6 @@ impl Default for WatchLimits {
             outbox_messages: 8192,
             thread_bytes: 256 * 1024 * 1024,
             outbox_bytes_floor: 16 * 1024,
-            revision_bytes: usize::MAX,
             stream_watches: 1_000_000,
             thread_watchers: 4_000_000,
             thread_key_bytes: 256 * 1024 * 1024,

@@ -2,19 +2,21 @@
 //! the same thread.
 //!
 //! Producers append and never wait; they check [`Outbox::is_full`] first. Small frames share one buffer, so a
-//! connection can take many at once. Large values are not copied.
+//! connection can take many at once. Large values are not copied. A *streamed* response has its place in the queue, but
+//! is encoded only when the connection gets there.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_api::framing::{HEAD_BYTES, head};
 use kvorum_store::KvBytes;
 use tokio::sync::Notify;
 
+use super::history::HistoryFailure;
 use super::pin::PinnedHistory;
 use super::publisher::ThreadCounters;
 use super::{WatchLimits, catch_up::CatchUpSignal};
@@ -31,10 +33,8 @@ const SHARE_BYTES_MIN_IF_LONG: usize = 512;
 /// response from appearing stalled.
 const TAKEN_BYTES_MAX: usize = 64 * 1024;
 
-/// A revision is *oversized* if its events take this many times the limit of an outbox. One put with its previous value
-/// stays below that.
-const OVERSIZED_FACTOR: usize = 4;
-
+/// Bytes that are ready to be sent. An empty chunk stands for the rest of a streamed response.
+#[derive(Default)]
 struct Chunk {
     bytes: Bytes,
     messages: usize,
@@ -48,25 +48,14 @@ pub(super) struct OutboxShared {
     pub(super) thread_bytes: Cell<usize>,
     pub(super) counters: Arc<ThreadCounters>,
     pub(super) catch_up: Rc<CatchUpSignal>,
-    /// The watch streams that are paused before an oversized revision, until clients have read enough queued events.
-    pub(super) streams_behind_oversized: RefCell<BTreeSet<usize>>,
-}
-
-impl OutboxShared {
-    pub(super) fn is_oversized(&self, event_bytes: usize) -> bool {
-        event_bytes / OVERSIZED_FACTOR >= self.limits.outbox_bytes
-    }
-
-    /// Ordinary events stop near the thread's limit, so they alone do not keep an oversized revision waiting.
-    fn takes_oversized(&self) -> bool {
-        self.thread_bytes.get() / 2 < self.limits.thread_bytes
-    }
 }
 
 struct OutboxState {
     shared: Rc<OutboxShared>,
     client: Option<SocketAddr>,
     chunks: VecDeque<Chunk>,
+    /// The streamed responses, each with the size of what is not encoded yet.
+    streamed: VecDeque<(Size, Box<dyn StreamedFrames>)>,
     tail: BytesMut,
     tail_messages: usize,
     tail_events: u64,
@@ -103,6 +92,7 @@ pub(super) fn outbox(shared: Rc<OutboxShared>, client: Option<SocketAddr>) -> (O
         shared,
         client,
         chunks: VecDeque::new(),
+        streamed: VecDeque::new(),
         tail: BytesMut::new(),
         tail_messages: 0,
         tail_events: 0,
@@ -174,12 +164,8 @@ impl OutboxState {
         if let Some(pin) = &self.pin {
             pin.record_progress();
         }
-        if shared.takes_oversized() {
-            shared
-                .streams_behind_oversized
-                .take()
-                .into_iter()
-                .for_each(|stream| shared.catch_up.stream_has_room(stream));
+        if let Some((_, frames)) = self.streamed.front() {
+            frames.record_progress();
         }
         if self.is_roomy() {
             if let Some(stream) = self.waiting_stream.take() {
@@ -196,7 +182,7 @@ impl OutboxState {
     /// Takes the first chunk. If it is a small piece of a message, the next small pieces are copied to its end, because
     /// the connection sends every chunk as a frame of its own.
     fn pop_joined(&mut self) -> Option<Chunk> {
-        let is_small = |chunk: &Chunk| chunk.bytes.len() < SHARE_BYTES_MIN;
+        let is_small = |chunk: &Chunk| (1..SHARE_BYTES_MIN).contains(&chunk.bytes.len());
         let mut joined = self.chunks.pop_front()?;
         if joined.ends_message || !is_small(&joined) || !self.chunks.front().is_some_and(is_small) {
             return Some(joined);
@@ -215,8 +201,37 @@ impl OutboxState {
         Some(Chunk { bytes: bytes.into(), ..joined })
     }
 
-    /// Drops everything queued, and updates the counters.
+    /// If a streamed response is next, encodes some of it.
+    fn poll_streamed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), HistoryFailure>> {
+        while self.chunks.front().is_some_and(|chunk| chunk.bytes.is_empty()) {
+            let (left, frames) = self.streamed.front_mut().expect("an empty chunk stands for a streamed response");
+            let mut pieces = Pieces::default();
+            ready!(frames.poll_encode(&mut pieces, context))?;
+            pieces.close_tail();
+
+            let Size { bytes, messages, events } = pieces.size;
+            *left =
+                Size { bytes: left.bytes - bytes, messages: left.messages - messages, events: left.events - events };
+            if left.bytes == 0 {
+                self.streamed.pop_front();
+                self.chunks.pop_front();
+            }
+            self.shared.thread_bytes.update(|total| total + bytes);
+            pieces.chunks.into_iter().rev().for_each(|chunk| self.chunks.push_front(chunk));
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Drops everything queued, updates the counters, and ends the stream.
     fn discard(&mut self) {
+        self.receiver_gone = true;
+        self.signal.notify_one();
+        for (left, _) in self.streamed.drain(..) {
+            self.bytes -= left.bytes;
+            self.messages -= left.messages;
+            self.shared.counters.add_pending_events(-(left.events as i64));
+        }
+
         self.close_tail(true);
         self.waiting_stream = None;
         while self.take_chunk().is_some() {}
@@ -288,18 +303,6 @@ impl OutboxHandle {
         is_scarce.then(|| shared.limits.outbox_bytes_floor.saturating_sub(*bytes))
     }
 
-    /// Whether the thread has room for a revision from history of this size. A revision cannot be divided, so without
-    /// this check every stream could hold one of any size.
-    pub(super) fn takes_revision(&self, bytes: impl FnOnce() -> usize) -> bool {
-        let shared = &self.state.borrow().shared;
-        shared.takes_oversized() || !shared.is_oversized(bytes())
-    }
-
-    /// Requests a call of [`CatchUpSignal::stream_has_room`] once [`Self::takes_revision`] holds for any size.
-    pub(super) fn notify_when_oversized_fit(&self, stream: usize) {
-        self.state.borrow().shared.streams_behind_oversized.borrow_mut().insert(stream);
-    }
-
     pub(super) fn client(&self) -> Option<SocketAddr> {
         self.state.borrow().client
     }
@@ -318,19 +321,30 @@ impl OutboxHandle {
         }
     }
 
-    /// Makes compactions wait for this stream's watchers with the normal timeout, instead of the short one for a client
-    /// that has stopped reading.
-    pub(super) fn prolong_pin(&self) {
-        let held = &mut self.state.borrow_mut().pin;
-        *held = held.as_ref().and_then(PinnedHistory::for_unparking);
-    }
-
     pub(super) fn take_pin(&self) -> Option<PinnedHistory> {
         self.state.borrow_mut().pin.take()
     }
 
     pub(super) fn wake_service(&self) {
         self.state.borrow().signal.notify_one();
+    }
+
+    /// Appends frames of exactly this size, which are encoded as the connection takes them.
+    pub(super) fn append_streamed(&self, size: Size, frames: Box<dyn StreamedFrames>) {
+        let mut state = self.state.borrow_mut();
+        if state.receiver_gone {
+            return;
+        }
+
+        state.close_tail(true);
+        state.chunks.push_back(Chunk::default());
+        state.streamed.push_back((size, frames));
+        state.bytes += size.bytes;
+        state.messages += size.messages;
+        state.shared.counters.add_pending_events(size.events as i64);
+        if let Some(waker) = state.receiver_waker.take() {
+            waker.wake();
+        }
     }
 
     /// Appends one gRPC frame. `write` must write a message of exactly `length` bytes.
@@ -419,7 +433,70 @@ impl Sink for FrameWriter<'_> {
     }
 }
 
+/// Frames that are encoded as the connection takes them.
+pub(super) trait StreamedFrames {
+    /// Encodes a little more, which may be nothing.
+    fn poll_encode(&mut self, pieces: &mut Pieces, context: &mut Context<'_>) -> Poll<Result<(), HistoryFailure>>;
+
+    /// Tells compactions that the client is still reading.
+    fn record_progress(&self);
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Size {
+    pub(super) bytes: usize,
+    pub(super) messages: usize,
+    pub(super) events: usize,
+}
+
+/// What one step of [`StreamedFrames`] has encoded.
+#[derive(Default)]
+pub(super) struct Pieces {
+    pub(super) size: Size,
+    chunks: Vec<Chunk>,
+    tail: Vec<u8>,
+}
+
+impl Pieces {
+    pub(super) fn end_message(&mut self, events: usize) {
+        self.close_tail();
+        let last = self.chunks.pop().expect("a message ends with an event");
+        self.chunks.push(Chunk { messages: 1, events: events as u64, ends_message: true, ..last });
+        self.size.messages += 1;
+        self.size.events += events;
+    }
+
+    fn close_tail(&mut self) {
+        if !self.tail.is_empty() {
+            self.chunks.push(Chunk { bytes: std::mem::take(&mut self.tail).into(), ..Chunk::default() });
+        }
+    }
+}
+
+impl Sink for Pieces {
+    fn put(&mut self, bytes: &[u8]) {
+        self.tail.extend_from_slice(bytes);
+        self.size.bytes += bytes.len();
+    }
+
+    fn put_piece(&mut self, bytes: Bytes) {
+        self.close_tail();
+        self.size.bytes += bytes.len();
+        self.chunks.push(Chunk { bytes, ..Chunk::default() });
+    }
+
+    fn share_bytes_min(&self) -> usize {
+        SHARE_BYTES_MIN
+    }
+}
+
 impl OutboxReceiver {
+    /// Whether `poll_next` has ended early, perhaps inside a message, because the rest could not be read. The stream must
+    /// be reset. Its client then resumes after the last complete response.
+    pub fn is_broken_off(&self) -> bool {
+        self.state.borrow().receiver_gone
+    }
+
     /// How many messages end in the bytes that `poll_next` returned last.
     pub fn last_messages(&self) -> usize {
         self.state.borrow().last_messages
@@ -435,10 +512,13 @@ impl OutboxReceiver {
     /// once the `Outbox` was dropped and everything was taken.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut state = self.state.borrow_mut();
+        if ready!(state.poll_streamed(context)).is_err() {
+            state.discard();
+        }
         if let Some(bytes) = state.take_chunk() {
             return Poll::Ready(Some(bytes));
         }
-        if state.producer_gone {
+        if state.producer_gone || state.receiver_gone {
             return Poll::Ready(None);
         }
         if !state.receiver_waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
@@ -450,9 +530,6 @@ impl OutboxReceiver {
 
 impl Drop for OutboxReceiver {
     fn drop(&mut self) {
-        let mut state = self.state.borrow_mut();
-        state.receiver_gone = true;
-        state.discard();
-        state.signal.notify_one();
+        self.state.borrow_mut().discard();
     }
 }

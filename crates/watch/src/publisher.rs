@@ -14,7 +14,6 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use super::hub::WatchHub;
-use super::large_memory::LargeMemory;
 use super::pin::PinnedHistory;
 use super::{HeaderSource, HistorySource, WatchConfig, WatchPermits};
 
@@ -155,7 +154,6 @@ impl ThreadQueue {
 pub(super) struct PublisherShared {
     revision: AtomicI64,
     threads: RwLock<Vec<Arc<ThreadQueue>>>,
-    pub(super) large_memory: LargeMemory,
 }
 
 impl PublisherShared {
@@ -177,13 +175,7 @@ pub struct WatchPublisher {
 impl WatchPublisher {
     /// `revision` is the store's current revision; the first published batch must be the next one.
     pub fn new(revision: i64) -> Self {
-        Self {
-            shared: Arc::new(PublisherShared {
-                revision: AtomicI64::new(revision),
-                threads: RwLock::default(),
-                large_memory: LargeMemory::default(),
-            }),
-        }
+        Self { shared: Arc::new(PublisherShared { revision: AtomicI64::new(revision), threads: RwLock::default() }) }
     }
 
     /// Publishes event batches to every thread that has watchers.

@@ -19,12 +19,14 @@ use slab::Slab;
 
 use super::catch_up::CatchUpSignal;
 use super::encode::{
-    EventRef, LargeResponse, ResponseShape, SmallBuffer, append_control, append_events, events_within, header,
-    header_field, response_events,
+    EventRef, ResponseShape, SmallBuffer, append_control, append_events, events_within, header, header_field,
+    response_events,
 };
 use super::outbox::OutboxHandle;
 use super::pin::PinnedHistory;
 use super::publisher::{Published, PublisherShared, ThreadQueue};
+use super::slices::SlicedRevision;
+use super::streamed::{MeasuredResponse, Place};
 use super::{HeaderSource, WatchConfig, WatchPermits};
 
 /// Watchers that need the same revision next.
@@ -70,8 +72,6 @@ pub(super) struct Watcher {
     was_synced: bool,
     /// The revision of the event at which the watcher last found its outbox full; 0 if it never did.
     parked_at: i64,
-    /// The last revision for which the thread had no room, because it is oversized; 0 if there was none.
-    oversized_at: i64,
 }
 
 /// What a watch id of a stream refers to.
@@ -122,8 +122,6 @@ pub(super) struct HubState {
     pub(super) groups: Slab<Group>,
     /// The groups of unsynced watchers that wait for their turn to read history, by the revision that they need next.
     pub(super) by_position: BTreeMap<i64, usize>,
-    /// For each watcher that waits for memory, the minimum size of its next response.
-    pub(super) awaited_bytes: BTreeMap<u32, usize>,
     /// The index in `groups` of the group that holds all synced watchers.
     pub(super) synced: usize,
     pub(super) delivered: i64,
@@ -162,7 +160,6 @@ impl HubState {
             streams: Slab::new(),
             groups,
             by_position: BTreeMap::new(),
-            awaited_bytes: BTreeMap::new(),
             synced,
             delivered,
             active: false,
@@ -371,19 +368,12 @@ impl HubState {
     fn park_with(&mut self, watcher: u32, position: i64, pin: Option<&PinnedHistory>) {
         let watch = self.take(watcher);
         let index = self.watchers[watcher as usize].stream;
-        let waits_for_others = self.waits_for_others(watcher, position);
         let stream = &mut self.streams[index];
         if let Some(pin) = pin.filter(|_| self.watchers[watcher as usize].was_synced) {
             stream.outbox.keep_history(pin, position);
-            if waits_for_others && !stream.outbox.is_full() {
-                stream.outbox.prolong_pin();
-            }
         }
         stream.parked.insert(watcher, (position, watch));
         stream.outbox.notify_when_roomy(index);
-        if self.watchers[watcher as usize].oversized_at == position {
-            stream.outbox.notify_when_oversized_fit(index);
-        }
         self.watchers[watcher as usize].location = WatcherLocation::Parked;
         self.watchers[watcher as usize].parked_at = position;
     }
@@ -395,7 +385,7 @@ impl HubState {
         let is_blocked = |watch: &Watch| {
             let watcher = &self.watchers[watch.watcher as usize];
             let outbox = &self.streams[watcher.stream].outbox;
-            (watcher.parked_at == *position && outbox.is_full()) || self.waits_for_others(watch.watcher, *position)
+            watcher.parked_at == *position && outbox.is_full()
         };
         if registry.watches().all(is_blocked) {
             let (position, watchers) = (*position, Vec::from_iter(registry.watches().map(|watch| watch.watcher)));
@@ -413,27 +403,6 @@ impl HubState {
         for (_, (position, watch)) in std::mem::take(&mut state.parked) {
             self.add_unsynced(watch, position, pin.as_ref());
         }
-    }
-
-    /// Resumes the watchers that wait for memory, if their next revision may fit now.
-    pub(super) fn unpark_for_memory(&mut self) {
-        let fitting = self.awaited_bytes.keys().filter(|watcher| !self.lacks_memory(**watcher));
-        for stream in Vec::from_iter(fitting.map(|watcher| self.watchers[*watcher as usize].stream)) {
-            self.unpark(stream);
-        }
-    }
-
-    fn lacks_memory(&self, watcher: u32) -> bool {
-        let free_bytes = || self.config.limits.revision_bytes.saturating_sub(self.shared.large_memory.reserved_bytes());
-        self.awaited_bytes.get(&watcher).is_some_and(|bytes| *bytes > free_bytes())
-    }
-
-    /// Whether a watcher must keep waiting at `revision`, because responses for other watchers take the memory that it
-    /// needs.
-    pub(super) fn waits_for_others(&self, watcher: u32, revision: i64) -> bool {
-        let Watcher { stream, oversized_at, .. } = self.watchers[watcher as usize];
-        let is_thread_full = oversized_at == revision && !self.streams[stream].outbox.takes_revision(|| usize::MAX);
-        is_thread_full || self.lacks_memory(watcher)
     }
 
     /// Queues a group of unsynced watchers for its next history read, merged with any group at the same revision. An
@@ -570,7 +539,6 @@ impl HubState {
             location: WatcherLocation::Parked,
             was_synced: false,
             parked_at: 0,
-            oversized_at: 0,
         });
         self.key_bytes += added.key_bytes();
 
@@ -706,20 +674,18 @@ impl HubState {
 
     /// Deletes a watcher from this thread. The caller must already have taken it out of event delivery.
     fn forget(&mut self, watcher: u32) -> Watcher {
-        self.awaited_bytes.remove(&watcher);
         let removed = self.watchers.remove(watcher as usize);
         self.key_bytes -= removed.key_bytes();
         removed
     }
 
-    /// Cancels a watcher whose events of `revision` exceed `bytes_max`. It is told that the revision was compacted,
-    /// because clients then read the keys again, and watch from a later revision.
-    pub(super) fn cancel_too_large(&mut self, watcher: u32, revision: i64, bytes_max: usize) {
+    /// Cancels a watcher whose events of `revision` exceed a gRPC message. It is told that the revision was
+    /// compacted, because clients then read the keys again, and watch from a later revision.
+    fn cancel_too_large(&mut self, watcher: u32, revision: i64) {
         tracing::warn!(
             revision,
-            bytes_max,
-            hint = "delete many large values in several requests, or watch without prev_kv",
-            "canceled a watch as compacted, because its events of one revision are too large"
+            hint = "delete many large values in several requests, or watch with fragment or without prev_kv",
+            "canceled a watch as compacted, because its events of one revision exceed 2 GiB"
         );
         let alone = self.groups.insert(Group { position: revision, ..Group::default() });
         let watch = self.take(watcher);
@@ -822,7 +788,6 @@ impl HubState {
     /// Appends events from history for one watcher, in as few responses as their size allows. Returns the revision from
     /// which on the events did not fit into the watcher's outbox.
     pub(super) fn append_from_history(&mut self, watcher: u32, events: &[EventRef<'_>]) -> Option<i64> {
-        self.awaited_bytes.remove(&watcher);
         let watcher = &mut self.watchers[watcher as usize];
         let stream = &self.streams[watcher.stream];
         let first_revision = |events: &[EventRef<'_>]| events.first().map(|first| first.event.revision.main);
@@ -831,10 +796,6 @@ impl HubState {
         }
         let fitting = stream.outbox.scarce_room().map_or(events.len(), |room| events_within(room, events));
         let (mut events, left) = events.split_at(fitting);
-        if !stream.outbox.takes_revision(|| events.iter().map(EventRef::field_length).sum()) {
-            watcher.oversized_at = first_revision(events)?;
-            return Some(watcher.oversized_at);
-        }
 
         self.queue.counters.add_events(events.len() as u64);
         let field = header_field(&*self.header, self.delivered);
@@ -852,7 +813,7 @@ impl HubState {
 
     /// Whether a watcher is still in a group whose history is being delivered. No watcher joins such a group, so a
     /// reused watcher number cannot be mistaken for the original watcher.
-    pub(super) fn is_in_group(&self, watcher: u32, group: usize) -> bool {
+    fn is_in_group(&self, watcher: u32, group: usize) -> bool {
         let location = self.watchers.get(watcher as usize).map(|watcher| watcher.location);
         matches!(location, Some(WatcherLocation::Group { group: current, .. }) if current == group)
     }
@@ -864,41 +825,44 @@ impl HubState {
         matches!(location, WatcherLocation::Group { group, .. } if group != self.synced)
     }
 
-    /// Starts a response from history that has so many events that it is encoded in several steps. Returns `None` if
-    /// the watcher's outbox is full.
-    pub(super) fn begin_large(&self, watcher: u32) -> Option<LargeResponse> {
-        let watcher = &self.watchers[watcher as usize];
+    /// Begins to measure a watcher's response to a large revision.
+    pub(super) fn begin_large(&self, watch: Watch, first: Place) -> MeasuredResponse {
+        let watcher = &self.watchers[watch.watcher as usize];
         let header_field = &header_field(&*self.header, self.delivered);
         let fragment_bytes = watcher.wants_fragments.then_some(self.config.fragment_bytes);
-        let shape = ResponseShape { header_field, watch_id: watcher.watch_id, fragment_bytes };
-        (!self.streams[watcher.stream].outbox.is_full()).then(|| LargeResponse::new(shape))
+        MeasuredResponse::new(watch, ResponseShape { header_field, watch_id: watcher.watch_id, fragment_bytes }, first)
     }
 
-    /// Parks the watcher if the thread has no room for `response`, its events of `revision`. Returns whether it did.
-    pub(super) fn park_if_oversized(
+    /// Parks a watcher before `revision`, if the watcher is still in the group and its outbox is full.
+    pub(super) fn park_if_full(&mut self, watcher: u32, group: usize, revision: i64) {
+        if self.is_in_group(watcher, group) && self.streams[self.watchers[watcher as usize].stream].outbox.is_full() {
+            self.park(watcher, group, revision);
+        }
+    }
+
+    /// Appends the response to a large revision, unless its watcher has left the group or lost its permission.
+    pub(super) fn append_large(
         &mut self,
         watcher: u32,
         group: usize,
         revision: i64,
-        response: &LargeResponse,
-    ) -> bool {
-        let stream = self.watchers[watcher as usize].stream;
-        let must_wait = !self.streams[stream].outbox.takes_revision(|| response.event_bytes());
-        if must_wait {
-            self.watchers[watcher as usize].oversized_at = revision;
-            self.park(watcher, group, revision);
+        response: MeasuredResponse,
+        sliced: &Rc<SlicedRevision>,
+    ) {
+        self.check_permissions();
+        if !self.is_in_group(watcher, group) {
+            return;
         }
-        must_wait
-    }
+        if !response.fits_into_grpc() {
+            return self.cancel_too_large(watcher, revision);
+        }
 
-    /// Appends a finished large response, even if the watcher's outbox has become full since [`Self::begin_large`].
-    pub(super) fn append_large(&mut self, watcher: u32, response: &LargeResponse) {
-        self.awaited_bytes.remove(&watcher);
         let watcher = &mut self.watchers[watcher as usize];
-        if let Some(due) = &mut watcher.progress_due {
-            *due = false;
-        }
-        self.queue.counters.add_events(response.append_to(&self.streams[watcher.stream].outbox) as u64);
+        watcher.last_event_revision = revision;
+        watcher.progress_due = watcher.progress_due.and(Some(false));
+        let (size, frames) = response.stream(Rc::clone(sliced));
+        self.streams[watcher.stream].outbox.append_streamed(size, Box::new(frames));
+        self.queue.counters.add_events(size.events as u64);
     }
 
     pub(super) fn wants_previous(&self, watcher: u32) -> bool {

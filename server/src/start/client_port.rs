@@ -95,7 +95,6 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
             progress_interval: config.requests.watch_progress_notify_interval,
             fragment_bytes: request_bytes.saturating_add(FRAGMENT_OVERHEAD_BYTES),
             limits: WatchLimits {
-                revision_bytes: kvorum_config::memory::watched_revision_bytes_max(),
                 thread_bytes: kvorum_config::memory::unread_event_bytes_max(worker_count(config))
                     .min(WatchLimits::default().thread_bytes),
                 ..WatchLimits::default()

@@ -22,6 +22,9 @@ const HISTORY_BYTES_MAX: usize = 1 << 20;
 /// What each event counts towards that size besides its record, because small records also take time and memory.
 const EVENT_COST_BYTES: usize = 1024;
 
+/// The memory of an event besides its record.
+const EVENT_MEMORY_BYTES: usize = 96;
+
 /// The events of consecutive, complete revisions. The events come without the previous values of their keys, because
 /// few watchers want those.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +32,21 @@ pub struct PastEvents {
     pub batches: Vec<EventBatch>,
     /// The first revision that `batches` does not cover; the current revision plus one if everything was read.
     pub next: i64,
+    /// The number of events of the last batch, if they are left out for their size; otherwise 0.
+    /// [`crate::Reader::events_of`] reads them in slices.
+    pub left_out_events: usize,
+}
+
+/// How much one read of history returns.
+#[derive(Clone, Copy, Debug)]
+pub struct HistoryLimits {
+    pub revisions: usize,
+    /// If the events of one revision take more memory than this, they are only counted, and the read ends with them.
+    pub revision_bytes: usize,
+}
+
+impl HistoryLimits {
+    pub const NONE: Self = Self { revisions: usize::MAX, revision_bytes: usize::MAX };
 }
 
 pub(crate) fn history(
@@ -36,15 +54,16 @@ pub(crate) fn history(
     pin: Option<&Pin>,
     interest: &Interest,
     from: i64,
-    limit_revisions: usize,
+    limits: HistoryLimits,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<PastEvents, HistoryError> {
     let current = shared.revision();
     check_not_compacted(shared, pin, from)?;
 
-    let mut history = PastEvents { batches: Vec::new(), next: from.max(1) };
+    let mut history = PastEvents { next: from.max(1), ..PastEvents::default() };
     let mut census = Census::beginning_at(history.next);
     let mut bytes = 0;
+    let mut revision_bytes = 0;
     let mut full = false;
     let mut is_abandoned = false;
     let mut position = Some(Revision::new(history.next, 0));
@@ -62,7 +81,8 @@ pub(crate) fn history(
             }
 
             let is_new_revision = history.batches.last().is_none_or(|batch| batch.revision != revision.main);
-            if is_new_revision && (history.batches.len() >= limit_revisions || bytes >= HISTORY_BYTES_MAX) {
+            let has_enough = history.batches.len() >= limits.revisions || bytes >= HISTORY_BYTES_MAX;
+            if is_new_revision && (has_enough || history.left_out_events > 0) {
                 full = true;
                 history.next = revision.main;
                 return ControlFlow::Break(());
@@ -70,21 +90,28 @@ pub(crate) fn history(
 
             bytes += EVENT_COST_BYTES + stored.bytes().len();
             if is_new_revision {
+                revision_bytes = 0;
                 history.batches.push(EventBatch { revision: revision.main, events: Vec::new(), omitted: None });
             }
-            let kind = if tombstone { EventKind::Delete } else { EventKind::Put };
-            if interest.includes(kind, key_of(stored.bytes())) {
+            if is_in(interest, tombstone, &stored) {
                 let batch = history.batches.last_mut().expect("the revision has a batch");
-                batch.events.push(event(revision, tombstone, &stored));
+                revision_bytes += EVENT_MEMORY_BYTES + stored.bytes().len();
+                if revision_bytes <= limits.revision_bytes {
+                    batch.events.push(event(revision, tombstone, &stored));
+                } else {
+                    history.left_out_events += std::mem::take(&mut batch.events).len() + 1;
+                }
             }
             ControlFlow::Continue(())
         })?;
     }
     if is_abandoned {
-        return Ok(PastEvents { batches: Vec::new(), next: from });
+        return Ok(PastEvents { next: from, ..PastEvents::default() });
     }
 
+    let left_out = history.batches.pop_if(|_| history.left_out_events > 0);
     history.batches.retain(|batch| !batch.events.is_empty());
+    history.batches.extend(left_out);
     if !full {
         history.next = current + 1;
     }
@@ -94,6 +121,39 @@ pub(crate) fn history(
     check_not_compacted(shared, pin, from)?;
     census.check(&*shared.backend)?;
     Ok(history)
+}
+
+/// See [`crate::Reader::events_of`].
+pub(crate) fn events_of(
+    shared: &SharedStore,
+    interest: &Interest,
+    from: Revision,
+    events_max: usize,
+    bytes_max: usize,
+) -> Result<Vec<Event>, HistoryError> {
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    let mut step_records = events_max.min(STEP_RECORDS);
+    let mut position = Some(from);
+    while let Some(start) = position {
+        position = visit_records(shared, start, from.main, step_records, &mut |revision, tombstone, stored| {
+            if is_in(interest, tombstone, &stored) {
+                bytes += stored.bytes().len();
+                events.push(event(revision, tombstone, &stored));
+            }
+            if events.len() < events_max && bytes < bytes_max {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        step_records = STEP_RECORDS;
+    }
+    Ok(events)
+}
+
+fn is_in(interest: &Interest, tombstone: bool, stored: &Stored<'_>) -> bool {
+    interest.includes(if tombstone { EventKind::Delete } else { EventKind::Put }, key_of(stored.bytes()))
 }
 
 pub(crate) fn check_not_compacted(shared: &SharedStore, pin: Option<&Pin>, from: i64) -> Result<(), HistoryError> {

@@ -26,7 +26,7 @@ impl Interest {
         Self { puts: all.clone(), deletions: all }
     }
 
-    pub(super) fn of(watch: &Watch) -> Self {
+    pub fn of(watch: &Watch) -> Self {
         let highest = match &watch.end {
             WatchEnd::Single => Some(&watch.key),
             WatchEnd::Before(end) => Some(end),

@@ -8,7 +8,7 @@ use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
 use kvorum_base::random::Random;
 use kvorum_store::watch::{Registry, Watch, WatchEnd, WatchFilters};
-use kvorum_store::{CompactionStep, Progress, RangeCursor};
+use kvorum_store::{CompactionStep, HistoryLimits, Progress, RangeCursor};
 use prost::Message;
 
 use crate::support::{Commits, Harness, config};
@@ -370,7 +370,8 @@ fn history_leaves_out_the_events_that_no_watcher_could_want() {
             wants_previous: false,
         });
     }
-    let history = store.reader.history_of(registry.interest(), 1, usize::MAX, &|| true).expect("no compaction");
+    let history =
+        store.reader.history_of(registry.interest(), 1, HistoryLimits::NONE, &|| true).expect("no compaction");
     let events: Vec<_> = history.batches.iter().map(|batch| (batch.revision, batch.events.len())).collect();
     assert_eq!((events, history.next), (vec![(2, 1), (4, 3)], 5));
 }
@@ -382,7 +383,8 @@ fn a_history_read_stops_when_it_is_no_longer_wanted() {
     let is_wanted = || records.replace(records.get() + 1) < 10;
 
     let everything = kvorum_store::watch::Interest::everything();
-    let history = store.reader.history_of(&everything, 2, usize::MAX, &is_wanted).expect("the rest is not missed");
+    let history =
+        store.reader.history_of(&everything, 2, HistoryLimits::NONE, &is_wanted).expect("the rest is not missed");
     assert_eq!((records.get(), history.batches.len(), history.next), (11, 0, 2));
 }
 

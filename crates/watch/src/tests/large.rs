@@ -1,7 +1,5 @@
 //! Revisions with more events than one turn delivers, and with more bytes than one response takes.
 
-use std::time::Duration;
-
 use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvorum_api::prost::Message;
 
@@ -133,43 +131,6 @@ fn watchers_of_the_same_keys_share_the_response_to_a_large_deletion() {
 }
 
 #[test]
-fn streams_take_turns_with_a_revision_that_would_multiply_the_threads_limit() {
-    for deliveries_per_turn in [7, 1_000] {
-        run(|| async {
-            let limits = WatchLimits {
-                deliveries_per_turn,
-                outbox_bytes: 2_000,
-                outbox_bytes_floor: 500,
-                thread_bytes: 120_000,
-                ..WatchLimits::default()
-            };
-            let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
-            let (names, value) = (Vec::from_iter((0..100).map(|number| format!("{number:04}"))), "v".repeat(1_000));
-            world.apply(&Vec::from_iter(names.iter().map(|key| (&key[..], Some(&value[..])))));
-
-            let mut clients: Vec<Client> = (0..10).map(|_| world.client()).collect();
-            for client in &clients {
-                client.watch(WatchCreateRequest { start_revision: 1, ..all_keys() });
-                settle().await;
-            }
-            assert_eq!(world.publisher.statistics().pending_events, 300);
-
-            let mut narrow = world.client();
-            narrow.watch(WatchCreateRequest { start_revision: 1, ..create("0007") });
-            assert!(narrow.next().await.created);
-            assert_eq!(mod_revisions(&narrow.events(1).await), [2]);
-
-            // Room arises both when a client leaves, and when it reads.
-            clients.remove(0);
-            for client in &mut clients {
-                assert!(client.next().await.created);
-                assert_eq!(mod_revisions(&client.events(100).await), [2; 100]);
-            }
-        });
-    }
-}
-
-#[test]
 fn a_watcher_that_joins_during_a_read_gets_the_keys_that_the_read_left_out() {
     for turns in 0..12 {
         run(|| async {
@@ -190,83 +151,51 @@ fn a_watcher_that_joins_during_a_read_gets_the_keys_that_the_read_left_out() {
     }
 }
 
+/// Watchers of all of 100 keys with 10 MB of values, which are then deleted.
+async fn watchers_of_large_deletion(count: usize) -> (World, Vec<Client>) {
+    let world = World::new(WatchConfig::default());
+    world.store.lock().unwrap().values_per_read = Some(3);
+    let names: Vec<String> = (0..100).map(|number| format!("{number:04}")).collect();
+    let value = "v".repeat(100_000);
+    world.apply(&names.iter().map(|key| (&key[..], Some(&value[..]))).collect::<Vec<_>>());
+    let clients = watchers_of_all_keys(&world, count).await;
+    world.apply_in_bulk(&names.iter().map(|key| (&key[..], None)).collect::<Vec<_>>());
+    settle().await;
+    (world, clients)
+}
+
 #[test]
-fn only_the_watchers_for_which_a_revision_is_too_large_are_canceled() {
+fn stalled_clients_hold_little_of_a_large_revision_and_delay_nobody() {
     run(|| async {
-        let limits = WatchLimits { revision_bytes: 20_000, ..WatchLimits::default() };
-        let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
-        world.store.lock().unwrap().values_per_read = Some(3);
-        let names: Vec<String> = (0..100).map(|number| format!("{number:04}")).collect();
-        let values: Vec<String> = names.iter().map(|name| name.repeat(250)).collect();
-        world.apply(&names.iter().zip(&values).map(|(key, value)| (&key[..], Some(&value[..]))).collect::<Vec<_>>());
-
-        let watch = async |range_end: &'static str, prev_kv| {
-            let mut client = world.client();
-            client.watch(WatchCreateRequest { range_end: range_end.into(), prev_kv, ..create("0") });
-            assert!(client.next().await.created);
-            client
-        };
-        let too_large = [watch("1", true).await, watch("1", true).await];
-        let mut few_keys = watch("0010", true).await;
-        let mut without_values = watch("1", false).await;
-        world.apply_in_bulk(&names.iter().map(|key| (&key[..], None)).collect::<Vec<_>>());
-
-        let events = without_values.next().await.events;
-        assert_eq!(events.len(), 100);
-        let previous = few_keys.next().await.events.into_iter().map(|event| event.prev_kv.unwrap().value);
-        assert_eq!(previous.collect::<Vec<_>>(), values[..10]);
-        for mut client in too_large {
-            let response = client.next().await;
-            assert!(response.canceled && response.events.is_empty());
-            assert_eq!(response.compact_revision, events[0].kv.as_ref().unwrap().mod_revision + 1);
+        let (world, mut clients) = watchers_of_large_deletion(10).await;
+        for client in &mut clients {
+            client.chunk().await;
         }
+        assert!(world.hub.inner.outbox.thread_bytes.get() < 10 * 110_000);
+
+        world.put("later", "v");
+        let events = clients[9].events(101).await;
+        assert_eq!(mod_revisions(&events[99..]), [3, 4]);
+        assert!(events[..100].iter().all(|event| event.prev_kv.as_ref().unwrap().value.len() == 100_000));
+
+        clients.clear();
+        assert_eq!((world.hub.inner.outbox.thread_bytes.get(), world.publisher.statistics().pending_events), (0, 0));
     });
 }
 
 #[test]
-fn threads_take_turns_with_a_revision_that_fits_into_memory_only_once() {
-    for first_client_reads in [true, false] {
-        run(|| async {
-            let limits = WatchLimits { revision_bytes: 150_000, outbox_bytes: 5_000, ..WatchLimits::default() };
-            let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
-            let threads = [(); 3].map(|()| world.other_thread());
-            world.store.lock().unwrap().values_per_read = Some(3);
-            let names: Vec<String> = (0..100).map(|number| format!("{number:04}")).collect();
-            let value = "v".repeat(1_000);
-            world.apply(&names.iter().map(|key| (&key[..], Some(&value[..]))).collect::<Vec<_>>());
-            world.apply_in_bulk(&names.iter().map(|key| (&key[..], None)).collect::<Vec<_>>());
+fn nothing_follows_a_response_whose_rest_cannot_be_read() {
+    run(|| async {
+        let (world, mut clients) = watchers_of_large_deletion(1).await;
+        clients[0].chunk().await;
+        world.store.lock().unwrap().broken = true;
+        world.put("later", "v");
 
-            let watch = |thread: &World, range_end: &'static str| {
-                let client = thread.client();
-                let range_end = range_end.into();
-                client.watch(WatchCreateRequest { range_end, prev_kv: true, start_revision: 3, ..create("0") });
-                client
-            };
-            let receive = async |mut client: Client, events: usize| {
-                assert!(client.next().await.created);
-                assert_eq!(client.next().await.events.len(), events);
-            };
-            let queued_events = async || {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                world.publisher.statistics().pending_events
-            };
-
-            let first = watch(&world, "1");
-            assert_eq!(queued_events().await, 100);
-            let [second, third, leaving] = threads.each_ref().map(|thread| watch(thread, "1"));
-            assert_eq!(queued_events().await, 100, "the other threads wait");
-            drop(leaving);
-            receive(watch(&threads[2], "0010"), 10).await;
-
-            if first_client_reads {
-                receive(first, 100).await
-            } else {
-                drop(first)
-            }
-            assert_eq!(queued_events().await, 100, "one of the waiting threads continues");
-            tokio::join!(receive(second, 100), receive(third, 100));
-        });
-    }
+        assert_eq!(clients[0].next_or_end().await, None);
+        assert!(clients[0].receiver.as_ref().unwrap().is_broken_off());
+        settle().await;
+        assert_eq!(world.publisher.statistics().watchers, 0);
+    });
 }
 
 #[test]

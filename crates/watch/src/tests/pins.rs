@@ -257,30 +257,28 @@ fn large_previous_values_are_read_a_few_revisions_at_a_time() {
 }
 
 #[test]
-fn a_compaction_waits_longer_for_a_watcher_that_waits_for_another_client() {
-    run(|| async {
-        let limits = WatchLimits {
-            revision_bytes: 50_000,
-            outbox_bytes: 5_000,
-            deliveries_per_turn: 4,
-            ..WatchLimits::default()
-        };
-        let mut member = Member::new(0, u64::MAX, limits);
-        (0..30).for_each(|number| member.put(&format!("k{number:01000}"), 1));
-        let mut clients = [member.world.client(), member.world.client()];
-        for (client, first) in clients.iter_mut().zip(0..) {
-            client.watched(WatchCreateRequest { range_end: "l".into(), ..create(&format!("k{first:01000}")) }).await;
-        }
+fn a_compaction_waits_for_a_large_response_as_for_the_reply_to_a_range() {
+    // A compaction to the deletion itself removes only its previous values.
+    for (stalled_seconds, compacts_beyond) in [(10, false), (10, true), (60, false), (60, true)] {
+        run(|| async {
+            let mut member = Member::new(0, 0, WatchLimits::default());
+            (0..100).for_each(|number| member.put(&format!("k{number:050000}"), 1));
+            let mut client = member.world.client();
+            client.watched(WatchCreateRequest { range_end: "l".into(), prev_kv: true, ..create("k") }).await;
 
-        member.apply(&InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: 1 }), ..Default::default() });
-        member.put("other", 0);
-        member.compact();
-        while member.world.publisher.statistics().slow_watchers != 1 {
-            settle().await;
-        }
-        assert!(!member.finishes_compaction(10));
+            member
+                .apply(&InternalRaftRequest { lease_revoke: Some(LeaseRevokeRequest { id: 1 }), ..Default::default() });
+            client.chunk().await;
+            if compacts_beyond {
+                member.put("other", 0);
+            }
+            member.compact();
+            let is_cut_off = member.finishes_compaction(stalled_seconds);
+            assert_eq!(is_cut_off, stalled_seconds == 60);
 
-        clients[0].events(30).await;
-        clients[1].events(29).await;
-    });
+            let events = client.next_or_end().await.map(|response| response.events);
+            let complete = events.map(|events| events.iter().filter(|event| event.prev_kv.is_some()).count());
+            assert_eq!(complete, (!is_cut_off).then_some(100));
+        });
+    }
 }

@@ -22,7 +22,9 @@ use kvorum_store::{Event, EventBatch, EventKind, KvBytes, OmittedDeletions, Prev
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, LocalSet};
 
-use super::super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest};
+use super::super::history::{
+    HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, SliceRequest,
+};
 use super::super::{
     HeaderSource, OutboxReceiver, Retries, StreamEnd, WatchConfig, WatchHub, WatchPermits, WatchPublisher, serve_stream,
 };
@@ -139,7 +141,7 @@ impl HistorySource for History {
                 batch.events.retain(|event| interest.includes(event.kind, event.key()));
                 !batch.events.is_empty()
             });
-            Ok(HistoryWindow { interest, batches, next, compact_revision: store.compact_revision })
+            Ok(HistoryWindow { interest, batches, next, compact_revision: store.compact_revision, left_out_events: 0 })
         })
     }
 
@@ -160,6 +162,34 @@ impl HistorySource for History {
             Ok(revisions.flatten().take(store.values_per_read.unwrap_or(usize::MAX)).map(answer).collect())
         })
     }
+
+    fn slice(&self, request: SliceRequest) -> HistoryFuture<Vec<Event>> {
+        let store = Arc::clone(&self.0);
+        Box::pin(async move {
+            tokio::task::yield_now().await;
+            let mut store = store.lock().unwrap();
+            if store.broken {
+                return Err(HistoryFailure::Backend("broken".to_owned()));
+            }
+            let SliceRequest { interest, with_previous, from, events_max } = request;
+            let rest = store.batches[from.main as usize - 2].events.iter().filter(|event| event.revision >= from);
+            let wanted = rest.filter(|event| interest.includes(event.kind, event.key()));
+            let mut events = Vec::from_iter(wanted.take(events_max.min(store.values_per_read.unwrap_or(5))).cloned());
+            for event in &mut events {
+                let is_wanted = !event.created && with_previous.includes(event.kind, event.key());
+                store.lookups += usize::from(is_wanted);
+                let previous = store.value_before(event.key(), from.main).filter(|_| is_wanted);
+                event.previous = previous.map_or(Previous::None, Previous::Known);
+            }
+            Ok(events)
+        })
+    }
+
+    fn keeping(&self, _: i64) -> Rc<dyn HistorySource> {
+        Rc::new(Self(Arc::clone(&self.0)))
+    }
+
+    fn record_progress(&self) {}
 }
 
 pub(super) struct World {
@@ -195,28 +225,13 @@ impl World {
     }
 
     pub(super) fn with_history(config: WatchConfig, history: Rc<dyn HistorySource>, store: Arc<Mutex<Store>>) -> Self {
-        Self::attached(WatchPublisher::new(1), config, history, store)
-    }
-
-    fn attached(
-        publisher: WatchPublisher,
-        config: WatchConfig,
-        history: Rc<dyn HistorySource>,
-        store: Arc<Mutex<Store>>,
-    ) -> Self {
+        let publisher = WatchPublisher::new(1);
         let permits = Rc::new(Permits::default());
         let hub = publisher.attach(config, Rc::new(Header), history, permits.clone());
         for task in hub.tasks() {
             tokio::task::spawn_local(task);
         }
         Self { store, publisher, hub, permits }
-    }
-
-    /// Another connection thread of the same member.
-    pub(super) fn other_thread(&self) -> Self {
-        let config = self.hub.inner.state.borrow().config.clone();
-        let history = Rc::new(History(Arc::clone(&self.store)));
-        Self::attached(self.publisher.clone(), config, history, Arc::clone(&self.store))
     }
 
     /// Restricts `reader` to keys below this one.

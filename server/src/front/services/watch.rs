@@ -178,6 +178,9 @@ impl Watch {
                 return;
             }
         }
+        if receiver.is_broken_off() {
+            return stream.refuse();
+        }
         drop(receiver);
         let status = match end.await {
             Ok(StreamEnd::RequestFailed(status)) if status.code != Code::Canceled => status,

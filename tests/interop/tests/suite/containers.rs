@@ -155,22 +155,6 @@ async fn the_log_keeps_fewer_segments_instead_of_filling_its_disk() {
 }
 
 #[tokio::test]
-async fn a_deletion_of_a_quarter_of_the_memory_cancels_a_watch_of_the_previous_values() {
-    let member = start_limited("-d 500000", &["--value-budget-bytes=0"]).expect("it starts");
-    put_megabytes(&member, 135).await;
-    let (key, range_end) = ("large/", "large0");
-    let all = pb::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
-    let deleted = member.client().kv().delete_range(all).await.expect("it succeeds").into_inner();
-    let start_revision = deleted.header.expect("a header").revision;
-
-    let mut watch = command::kvorumctl();
-    watch.args(["--endpoints", member.url(), "watch", "--prev-kv", &format!("--rev={start_revision}"), key, range_end]);
-    let output = command::finish(watch, "");
-    assert!(output.errors.contains("compacted"), "{}", output.errors);
-    assert_eq!(member.client().put("a", "1").await, start_revision + 1);
-}
-
-#[tokio::test]
 async fn a_sort_of_more_values_than_fit_into_memory_is_refused() {
     let member = start_limited("-d 500000", &["--value-budget-bytes=0"]).expect("it starts");
     put_megabytes(&member, 210).await;

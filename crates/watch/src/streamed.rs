@@ -1,0 +1,153 @@
+//! The response of one watcher to a large revision. gRPC puts the length of a message before it, so the response is
+//! first measured. It is then encoded slice by slice, as its client reads: a stalled client holds one slice.
+//!
+//! The bytes equal those of [`crate::encode::append_events`].
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use kvorum_api::framing::{HEAD_BYTES, head};
+use kvorum_api::status::MESSAGE_BYTES_MAX;
+use kvorum_store::watch::Watch;
+use kvorum_store::{Event, EventBatch};
+
+use crate::encode::{EventRef, FRAGMENT_FLAG, ResponseShape};
+use crate::history::{HistoryFailure, HistoryFuture};
+use crate::outbox::{Pieces, Sink, Size, StreamedFrames};
+use crate::slices::SlicedRevision;
+
+/// How much of a response is encoded at a time.
+const PIECE_BYTES: usize = 32 * 1024;
+
+/// The place of an event in a [`SlicedRevision`].
+#[derive(Clone, Copy)]
+pub(super) struct Place {
+    pub(super) slice: usize,
+    pub(super) event: usize,
+}
+
+/// The events of one gRPC message.
+#[derive(Clone, Copy, Default)]
+struct Fragment {
+    bytes: usize,
+    events: usize,
+}
+
+/// The lengths of the messages of a response.
+pub(super) struct MeasuredResponse {
+    watch: Watch,
+    /// The encoded header and watch id, with which every fragment begins.
+    base: Vec<u8>,
+    fragment_bytes: usize,
+    fragments: VecDeque<Fragment>,
+    pub(super) first: Place,
+}
+
+impl MeasuredResponse {
+    pub(super) fn new(watch: Watch, shape: ResponseShape<'_>, first: Place) -> Self {
+        let base = [shape.header_field.as_slice(), shape.watch_id_field().as_slice()].concat();
+        let fragment_bytes = shape.fragment_bytes.unwrap_or(usize::MAX);
+        Self { watch, base, fragment_bytes, fragments: VecDeque::new(), first }
+    }
+
+    pub(super) fn add(&mut self, event: &Event) {
+        let bytes = EventRef::of(event, self.watch.wants_previous).field_length();
+        match self.fragments.back_mut() {
+            Some(last) if self.base.len() + FRAGMENT_FLAG.len() + last.bytes + bytes < self.fragment_bytes => {
+                *last = Fragment { bytes: last.bytes + bytes, events: last.events + 1 };
+            }
+            _ => self.fragments.push_back(Fragment { bytes, events: 1 }),
+        }
+    }
+
+    pub(super) fn fits_into_grpc(&self) -> bool {
+        self.fragments.iter().all(|fragment| self.base.len() + fragment.bytes <= MESSAGE_BYTES_MAX)
+    }
+
+    /// Ends the measurement. Returns the size of the response, and what encodes it.
+    pub(super) fn stream(mut self, revision: Rc<SlicedRevision>) -> (Size, StreamedResponse) {
+        let bytes = self.fragments.iter().map(|fragment| fragment.bytes).sum();
+        let events = self.fragments.iter().map(|fragment| fragment.events).sum();
+        // `add` has allowed for the flag of a fragment, without which all events may fit into one message.
+        if self.base.len() + bytes < self.fragment_bytes {
+            self.fragments = [Fragment { bytes, events }].into();
+        }
+
+        let messages = self.fragments.len();
+        let framing_bytes = messages * (HEAD_BYTES + self.base.len()) + (messages - 1) * FRAGMENT_FLAG.len();
+        let size = Size { bytes: framing_bytes + bytes, messages, events };
+        let next = self.first;
+        (size, StreamedResponse { measured: self, revision, next, reading: None, slice: None, unsent_bytes: 0 })
+    }
+}
+
+pub(super) struct StreamedResponse {
+    /// Its first fragment is the one that is being sent.
+    measured: MeasuredResponse,
+    revision: Rc<SlicedRevision>,
+    next: Place,
+    reading: Option<HistoryFuture<Rc<EventBatch>>>,
+    slice: Option<Rc<EventBatch>>,
+    /// What is missing of a fragment that has begun; 0 between two fragments.
+    unsent_bytes: usize,
+}
+
+impl StreamedResponse {
+    fn poll_slice(&mut self, context: &mut Context<'_>) -> Poll<Result<Rc<EventBatch>, HistoryFailure>> {
+        if let Some(slice) = self.slice.take() {
+            return Poll::Ready(Ok(slice));
+        }
+        if self.next.slice == self.revision.slice_count() {
+            return Poll::Ready(Err(self.revision.changed()));
+        }
+        let reading = self.reading.get_or_insert_with(|| Box::pin(Rc::clone(&self.revision).slice(self.next.slice)));
+        let slice = ready!(reading.as_mut().poll(context));
+        self.reading = None;
+        Poll::Ready(slice)
+    }
+
+    fn encode(&mut self, event: &Event, pieces: &mut Pieces) -> Result<(), HistoryFailure> {
+        let MeasuredResponse { watch, base, fragments, .. } = &mut self.measured;
+        let fragment = fragments[0];
+        if self.unsent_bytes == 0 {
+            let flag = if fragments.len() > 1 { FRAGMENT_FLAG } else { &[] };
+            pieces.put(&head(base.len() + flag.len() + fragment.bytes));
+            pieces.put(base);
+            pieces.put(flag);
+            self.unsent_bytes = fragment.bytes;
+        }
+
+        let event = EventRef::of(event, watch.wants_previous);
+        self.unsent_bytes =
+            self.unsent_bytes.checked_sub(event.field_length()).ok_or_else(|| self.revision.changed())?;
+        event.write(pieces);
+        if self.unsent_bytes == 0 {
+            pieces.end_message(fragment.events);
+            fragments.pop_front();
+        }
+        Ok(())
+    }
+}
+
+impl StreamedFrames for StreamedResponse {
+    fn poll_encode(&mut self, pieces: &mut Pieces, context: &mut Context<'_>) -> Poll<Result<(), HistoryFailure>> {
+        let slice = ready!(self.poll_slice(context))?;
+        for event in &slice.events[self.next.event..] {
+            if pieces.size.bytes >= PIECE_BYTES || self.measured.fragments.is_empty() {
+                self.slice = Some(slice);
+                return Poll::Ready(Ok(()));
+            }
+            if self.measured.watch.receives(event) {
+                self.encode(event, pieces)?;
+            }
+            self.next.event += 1;
+        }
+        self.next = Place { slice: self.next.slice + 1, event: 0 };
+        Poll::Ready(Ok(()))
+    }
+
+    fn record_progress(&self) {
+        self.revision.history.record_progress();
+    }
+}
