@@ -29,8 +29,8 @@ use crate::front::http::context::{HttpContext, count_failure};
 use crate::front::http::{http1, http2};
 use crate::front::services::watch::WatchStreams;
 use crate::front::transport::{
-    BufferedBytes, Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns,
-    MessageReader, Payload, Port, PortContent, Responder, Status, deadline_reached, gather,
+    Account, Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns, MessageReader,
+    Payload, Port, PortContent, Responder, Status, deadline_reached, gather,
 };
 use crate::front::turning_away::{self, is_diagnosis};
 use crate::limits::{
@@ -62,7 +62,7 @@ const HTTP2: &[u8] = b"h2";
 pub async fn serve(
     dispatcher: Rc<Dispatcher>,
     config: Rc<ConnectionConfig>,
-    buffered: Rc<BufferedBytes>,
+    account: Rc<Account>,
     stream: TcpStream,
     port: Arc<Port>,
 ) {
@@ -117,7 +117,7 @@ pub async fn serve(
         return;
     }
 
-    let http = HttpContext { dispatcher, config, info: info.into(), buffered, client: None };
+    let http = HttpContext { dispatcher, config, info: info.into(), account, client: None };
     if is_http2 {
         serve_http2(http, stream, outlasts_outage).await;
     } else if !matches!(serves, PortContent::Calls | PortContent::Diagnosis) {
@@ -239,7 +239,7 @@ fn begin_call(
         return;
     }
     let ConnectionContext { http, bodies, inflating, watches, outlasts_outage, has_snapshot } = connection_context;
-    let HttpContext { dispatcher, config, info, buffered, .. } = http;
+    let HttpContext { dispatcher, config, info, account, .. } = http;
     let (head, body) = request.into_parts();
     let headers = CallHeaders::of(&head.headers);
     let answer_type = headers.answer_type();
@@ -255,7 +255,7 @@ fn begin_call(
     if !outlasts_outage && dispatcher.context.core.lifecycle.outages.is_silent() {
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
     }
-    let mut respond = Responder::new(respond, answer_type, buffered, CallRecord::new(Some(Rc::clone(info))));
+    let mut respond = Responder::new(respond, answer_type, account, CallRecord::new(Some(Rc::clone(info))));
     let timeout = match headers.check(&head.method) {
         Ok(timeout) => timeout,
         Err((http_status, status)) => return respond.abort(http_status, &status),
@@ -283,8 +283,8 @@ fn begin_call(
     let streaming = method.is_streaming();
     let body = if streaming { bodies.add(body) } else { Body::read_without_pause(body) };
     let frames = MessageFrames::new(config.message_bytes_max, headers.encoding, !streaming);
-    let mut messages = MessageReader::new(body, frames, buffered, inflating);
-    if buffered.is_full() {
+    let mut messages = MessageReader::new(body, frames, account, inflating);
+    if account.is_full() {
         dispatcher.context.replies.fail(method, respond, EtcdError::RequestTooManyRequests);
         tokio::task::spawn_local(await_request_end(messages));
         return;

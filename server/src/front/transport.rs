@@ -23,7 +23,7 @@ mod stream_meter;
 
 pub use browser_access::{Access, Admission, NOT_LISTED, NOT_LOGGED_IN, allow_origin};
 pub use buffer_totals::{MemberTotal, ThreadTotal};
-pub use buffered_bytes::{BufferedBytes, BufferedBytesGuard, IncompleteMessage, Slice};
+pub use buffered_bytes::{Account, Charge, IncompleteMessage, Slice};
 pub use call::{Call, deadline_reached};
 pub use call_record::{CallRecord, add_wait};
 pub use grpc::{

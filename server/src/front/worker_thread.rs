@@ -13,7 +13,7 @@ use tokio::task::LocalSet;
 
 use crate::front::accepting::{self, AcceptedConnection, Listeners};
 use crate::front::resources::Resources;
-use crate::front::transport::{BufferedBytes, ConnectionConfig, MemberTotal, PortContent, ThreadTotal};
+use crate::front::transport::{Account, ConnectionConfig, MemberTotal, PortContent, ThreadTotal};
 use crate::front::{connection, worker};
 use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
 use crate::member::core::Core;
@@ -26,7 +26,7 @@ pub struct WorkerOptions {
     pub watch: WatchConfig,
     /// Client connections that may be open at once, over all threads.
     pub connections_max: usize,
-    pub buffered: Arc<MemberTotal>,
+    pub account: Arc<MemberTotal>,
 }
 
 /// Starts all connection threads. The first one accepts connections for all.
@@ -77,7 +77,7 @@ async fn run(
     options: WorkerOptions,
 ) {
     let dispatcher = worker::start(&core, resources, index, options.watch);
-    let buffered_by_thread = ThreadTotal::new(&options.buffered);
+    let buffered_by_thread = ThreadTotal::new(&options.account);
     tokio::task::spawn_local(report_buffered(Arc::clone(&core), index, Rc::clone(&buffered_by_thread)));
     let config = Rc::new(options.connection);
     let mut stop = core.lifecycle.watch_stop();
@@ -90,10 +90,10 @@ async fn run(
         };
         // A socket that cannot be registered is closed, so the client notices.
         if let Ok(stream) = tokio::net::TcpStream::from_std(stream) {
-            let buffered = BufferedBytes::new(&buffered_by_thread, config.limits.held);
+            let account = Account::new(&buffered_by_thread, config.limits.held);
             let is_brief = port.serves == PortContent::Diagnosis;
             let client = kvorum_net::listener::remote_address(&stream).ok().map(|address| address.ip());
-            let serving = connection::serve(Rc::clone(&dispatcher), Rc::clone(&config), buffered, stream, port);
+            let serving = connection::serve(Rc::clone(&dispatcher), Rc::clone(&config), account, stream, port);
             let core = Arc::clone(&core);
             connections.spawn_local(async move {
                 let _open = core.records.activity.open_connection(client);

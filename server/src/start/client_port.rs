@@ -105,7 +105,7 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
             .connection_limits
             .client_connections
             .unwrap_or_else(|| descriptors::clients_beside(worker_count(config), connections_max)),
-        buffered: MemberTotal::new(kvorum_config::memory::buffered_bytes_max()),
+        account: MemberTotal::new(kvorum_config::memory::buffered_bytes_max()),
     }
 }
 

@@ -10,7 +10,7 @@ use futures_core::Stream;
 use futures_util::{FutureExt, StreamExt};
 use hyper::body::{Body, Frame, SizeHint};
 
-use crate::front::transport::{BufferedBytes, Payload};
+use crate::front::transport::{Account, Payload};
 use crate::limits::REQUEST_END_SECONDS_MAX;
 
 /// The connection failed, or the rest of a response cannot be supplied.
@@ -33,9 +33,9 @@ impl ResponseBody {
         Self::Whole(None)
     }
 
-    pub fn whole(bytes: impl Into<Bytes>, buffered: &Rc<BufferedBytes>) -> Self {
+    pub fn whole(bytes: impl Into<Bytes>, account: &Rc<Account>) -> Self {
         let bytes = bytes.into();
-        Self::Whole((!bytes.is_empty()).then(|| Payload::new(bytes, buffered)))
+        Self::Whole((!bytes.is_empty()).then(|| Payload::new(bytes, account)))
     }
 }
 

@@ -15,7 +15,7 @@ use super::body::ResponseBody;
 use super::shared_stream::SharedStream;
 use crate::front::dispatch::Dispatcher;
 use crate::front::transport::{
-    Admission, BufferedBytes, ConnectionConfig, ConnectionInfo, NOT_LISTED, NOT_LOGGED_IN, PortContent, Status,
+    Account, Admission, ConnectionConfig, ConnectionInfo, NOT_LISTED, NOT_LOGGED_IN, PortContent, Status,
 };
 use crate::front::turning_away::ignores_request;
 
@@ -25,7 +25,7 @@ pub struct HttpContext {
     pub dispatcher: Rc<Dispatcher>,
     pub config: Rc<ConnectionConfig>,
     pub info: Rc<ConnectionInfo>,
-    pub buffered: Rc<BufferedBytes>,
+    pub account: Rc<Account>,
     /// The stream of an HTTP/1.1 connection. HTTP/2 reports by itself that a client cancels a call.
     pub client: Option<SharedStream>,
 }
@@ -95,7 +95,7 @@ pub fn refuse(context: &HttpContext, head: &Parts, admission: Admission<'_>) -> 
         let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";
         failure(StatusCode::BAD_REQUEST, text)
     };
-    Some(refused.map(|text| ResponseBody::whole(text, &context.buffered)))
+    Some(refused.map(|text| ResponseBody::whole(text, &context.account)))
 }
 
 /// The method that the gateway serves at this path, if any.

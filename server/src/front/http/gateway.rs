@@ -30,7 +30,7 @@ use super::context::HttpContext;
 use super::shared_stream::SharedStream;
 use crate::front::services::watch::WatchStreams;
 use crate::front::transport::{
-    Admission, BufferedBytes, Call, CallRecord, IncompleteMessage, MessageReader, Messages, Payload, ReplyPart,
+    Account, Admission, Call, CallRecord, IncompleteMessage, MessageReader, Messages, Payload, ReplyPart,
     ReplyReceiver, Responder, Status, deadline_reached,
 };
 use crate::limits::JSON_SLICE_BYTES;
@@ -91,8 +91,8 @@ async fn begin(
     admission: Admission<'_>,
     body: RequestBody,
 ) -> Result<GatewayReply, Status> {
-    let HttpContext { dispatcher, config, info, buffered, client } = context;
-    if buffered.is_full() {
+    let HttpContext { dispatcher, config, info, account, client } = context;
+    if account.is_full() {
         discard(body);
         return Err(EtcdError::RequestTooManyRequests.into());
     }
@@ -105,7 +105,7 @@ async fn begin(
         }
     };
     let descriptor = descriptors::method(method.path()).expect("every method is described");
-    let mut messages = RequestMessages::new(descriptor.request, body, config.message_bytes_max, buffered);
+    let mut messages = RequestMessages::new(descriptor.request, body, config.message_bytes_max, account);
     let calls = config.gateway_calls.as_ref().expect("the gateway is enabled");
     let preparing = async {
         let message = if method.has_request_stream() { None } else { Some(messages.only().await?) };
@@ -126,7 +126,7 @@ async fn begin(
     dispatcher.context.core.metrics.client_requests.count(method, version.map(HeaderValue::as_bytes));
     let is_stream = method.is_streaming();
     let watches = WatchStreams::default();
-    let (mut respond, replies) = Responder::for_member(buffered, CallRecord::new(Some(Rc::clone(info))));
+    let (mut respond, replies) = Responder::for_member(account, CallRecord::new(Some(Rc::clone(info))));
     respond.add_to_record(|record| record.trace = dispatcher.begin_trace(method, headers));
     match message {
         Some(message) if !is_stream => dispatcher.begin_unary(call, Some(Ok(message)), respond),
@@ -150,7 +150,7 @@ async fn begin(
         takes_lock: matches!(method, GrpcMethod::Lock | GrpcMethod::Campaign),
         first: None,
         client: client.clone(),
-        buffered: Rc::clone(buffered),
+        account: Rc::clone(account),
         _permit: permit,
     })
 }
@@ -189,7 +189,7 @@ fn deadline(timeout: &HeaderValue) -> Result<Option<Instant>, Status> {
 
 /// A failed call. In a stream, the error has the form of a message.
 fn failure(context: &HttpContext, status: &Status, is_stream: bool) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::whole(error_json(status, is_stream), &context.buffered));
+    let mut response = Response::new(ResponseBody::whole(error_json(status, is_stream), &context.account));
     *response.status_mut() = StatusCode::from_u16(status::http_status(status.code)).expect("a valid status");
     response.headers_mut().insert(CONTENT_TYPE, JSON);
     if status.code == Code::Unauthenticated
@@ -220,7 +220,7 @@ struct GatewayReply {
     first: Option<Bytes>,
     /// The connection, if it does not report by itself that the client has gone.
     client: Option<SharedStream>,
-    buffered: Rc<BufferedBytes>,
+    account: Rc<Account>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -261,7 +261,7 @@ impl GatewayReply {
         let mut json = Vec::from(first);
         while !self.is_stream && json.len() < SHORT_REPLY_BYTES_MAX {
             match self.poll_json(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(None) => return ResponseBody::whole(json, &self.buffered),
+                Poll::Ready(None) => return ResponseBody::whole(json, &self.account),
                 Poll::Ready(Some(Ok(more))) => json.extend_from_slice(&more),
                 Poll::Ready(Some(Err(_))) => {
                     return ResponseBody::Stream(Box::pin(futures_util::stream::iter([Err(Interrupted)])));
@@ -289,7 +289,7 @@ impl Stream for GatewayReply {
                 Some(Err(_)) => return Poll::Ready(Some(Err(Interrupted))),
             },
         };
-        Poll::Ready(Some(Ok(Payload::new(json, &self.buffered))))
+        Poll::Ready(Some(Ok(Payload::new(json, &self.account))))
     }
 }
 
@@ -317,14 +317,14 @@ struct RequestMessages {
 }
 
 impl RequestMessages {
-    fn new(fields: Fields, body: RequestBody, message_bytes_max: usize, buffered: &Rc<BufferedBytes>) -> Self {
+    fn new(fields: Fields, body: RequestBody, message_bytes_max: usize, account: &Rc<Account>) -> Self {
         Self {
             body,
             reader: BodyReader::new(fields),
             chunk: Bytes::new(),
             message_bytes_max,
             value_bytes: 0,
-            incomplete: IncompleteMessage::new(buffered),
+            incomplete: IncompleteMessage::new(account),
             encoder: None,
         }
     }
@@ -423,8 +423,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_reply_that_fails_right_after_its_first_part_does_not_end_like_a_complete_one() {
-        let buffered = BufferedBytes::new(&crate::front::transport::ThreadTotal::alone(), BufferLimits::default());
-        let (respond, replies) = Responder::for_part(&buffered);
+        let account = Account::new(&crate::front::transport::ThreadTotal::alone(), BufferLimits::default());
+        let (respond, replies) = Responder::for_part(&account);
         respond.fail(&EtcdError::Compacted.into());
         let descriptor = descriptors::method(GrpcMethod::Range.path()).expect("every method is described");
         let reply = GatewayReply {
@@ -436,7 +436,7 @@ mod tests {
             takes_lock: false,
             first: None,
             client: None,
-            buffered,
+            account,
             _permit: Arc::new(Semaphore::new(1)).try_acquire_owned().expect("there is one"),
         };
         let ResponseBody::Stream(body) = reply.into_body("{".into()) else { panic!("the body is complete") };

@@ -16,7 +16,7 @@ use kvorum_net::bursts::Body;
 use super::body::{Interrupted, RequestBody, ResponseBody};
 use super::context::HttpContext;
 use super::router::answer;
-use crate::front::transport::{BufferedBytes, Payload};
+use crate::front::transport::{Account, Payload};
 
 /// Answers a request that is not a gRPC call, in its own task.
 pub fn begin(context: HttpContext, request: Request<Body>, mut respond: SendResponse<Payload>) {
@@ -36,7 +36,7 @@ pub fn begin(context: HttpContext, request: Request<Body>, mut respond: SendResp
         let is_empty = body.is_end_stream() || head.method == Method::HEAD;
         // An error means that the client disconnected.
         let Ok(mut stream) = respond.send_response(Response::from_parts(response, ()), is_empty) else { return };
-        if !is_empty && send(&mut stream, body, &context.buffered).await.is_err() {
+        if !is_empty && send(&mut stream, body, &context.account).await.is_err() {
             stream.send_reset(h2::Reason::INTERNAL_ERROR);
         }
     });
@@ -50,7 +50,7 @@ fn received(mut body: Body) -> RequestBody {
 async fn send(
     stream: &mut SendStream<Payload>,
     mut body: ResponseBody,
-    buffered: &Rc<BufferedBytes>,
+    account: &Rc<Account>,
 ) -> Result<(), Interrupted> {
     loop {
         let frame = tokio::select! {
@@ -72,6 +72,6 @@ async fn send(
             return Ok(());
         }
     }
-    drop(stream.send_data(Payload::new(Bytes::new(), buffered), true));
+    drop(stream.send_data(Payload::new(Bytes::new(), account), true));
     Ok(())
 }

@@ -16,9 +16,9 @@ use crate::front::transport::{PortContent, allow_origin};
 
 /// Answers one request.
 pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> Response<ResponseBody> {
-    let HttpContext { dispatcher, config, info, buffered, .. } = context;
+    let HttpContext { dispatcher, config, info, account, .. } = context;
     let core = &*dispatcher.context.core;
-    let whole = |page: Response<Bytes>| page.map(|page| ResponseBody::whole(page, buffered));
+    let whole = |page: Response<Bytes>| page.map(|page| ResponseBody::whole(page, account));
     let admission = context.admission(head);
     if let Some(refused) = refuse(context, head, admission) {
         discard(body);
@@ -27,7 +27,7 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
     }
     let route = gateway_route(head.uri.path());
     // Over HTTP/2, a client can ask for thousands of pages and read none. The gateway refuses in JSON.
-    if buffered.is_full() && route.is_none() {
+    if account.is_full() && route.is_none() {
         discard(body);
         return whole(failure(StatusCode::TOO_MANY_REQUESTS, EtcdError::RequestTooManyRequests.text()));
     }

@@ -60,8 +60,7 @@ pub fn accept(context: &HttpContext, head: &Parts) -> Response<ResponseBody> {
     let method = gateway_method(head.uri.path());
     let token = Credentials::of_call(&credentials(&head.headers), None);
     if let Some(Err(status)) = method.map(|method| context.admit_call(admission, method, token)) {
-        return failure(StatusCode::FORBIDDEN, &status.message)
-            .map(|text| ResponseBody::whole(text, &context.buffered));
+        return failure(StatusCode::FORBIDDEN, &status.message).map(|text| ResponseBody::whole(text, &context.account));
     }
     let header = |name| head.headers.get(name);
     let key = header(SEC_WEBSOCKET_KEY).filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
@@ -69,7 +68,7 @@ pub fn accept(context: &HttpContext, head: &Parts) -> Response<ResponseBody> {
     let Some(key) = key.filter(|_| is_valid) else {
         let mut response = failure(StatusCode::BAD_REQUEST, "Bad Request");
         response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
-        return response.map(|text| ResponseBody::whole(text, &context.buffered));
+        return response.map(|text| ResponseBody::whole(text, &context.account));
     };
     let answer = STANDARD.encode(Sha1::new().chain_update(key).chain_update(KEY_SUFFIX).finalize());
     let mut response = Response::new(ResponseBody::empty());

@@ -148,7 +148,7 @@ impl Kv {
             return Ok(Work::NoSpace(cost));
         }
         if let nested_bytes @ 1.. = txn_size::nested_bytes(&request) {
-            if respond.buffered().is_member_full() && respond.buffered().is_full() {
+            if respond.account().is_member_full() && respond.account().is_full() {
                 return Err(EtcdError::RequestTooManyRequests.into());
             }
             respond.count_request(message.len() + nested_bytes);

@@ -22,7 +22,7 @@ use prost::Message;
 
 use super::watch::Watch;
 use crate::front::thread::left_behind;
-use crate::front::transport::{BufferedBytes, Call, ReplyPart, Responder, Status};
+use crate::front::transport::{Account, Call, ReplyPart, Responder, Status};
 use crate::member::core::Core;
 
 /// Authorizes a unary call and passes it to its service.
@@ -35,13 +35,13 @@ pub struct Parts<'a> {
     begin: &'a BeginPart<'a>,
     watch: &'a Watch,
     /// Counts the replies to the parts.
-    buffered: Rc<BufferedBytes>,
+    account: Rc<Account>,
 }
 
 impl<'a> Parts<'a> {
     /// For the call that `respond` answers.
     pub fn new(begin: &'a BeginPart<'a>, watch: &'a Watch, call: &'a Call, respond: &Responder) -> Self {
-        Self { core: &watch.context.core, call, begin, watch, buffered: Rc::clone(respond.buffered()) }
+        Self { core: &watch.context.core, call, begin, watch, account: Rc::clone(respond.account()) }
     }
 
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Status> {
@@ -61,7 +61,7 @@ impl<'a> Parts<'a> {
     }
 
     async fn run<R: Message + Default>(&self, method: GrpcMethod, request: &impl Message) -> Result<R, Status> {
-        let (respond, mut replies) = Responder::for_part(&self.buffered);
+        let (respond, mut replies) = Responder::for_part(&self.account);
         // The caller is identified again for each part, since a lock may take long.
         let call = Call { method, ..self.call.clone() };
         (self.begin)(call, request.encode_to_vec().into(), respond);

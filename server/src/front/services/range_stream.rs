@@ -12,7 +12,7 @@ use kvorum_store::{Access, Progress, RangeCursor, ReadError, Reply, check_range}
 use super::kv::range_reply::is_in_key_order;
 use crate::front::thread::{CallContext, ServerStream, StreamAborted, linearize, on_reader_pool, read_status};
 use crate::front::transport::{
-    BufferedBytes, BufferedBytesGuard, Call, MessageReader, Responder, Slice, Status, begin_frame, finish_frame,
+    Account, Call, Charge, MessageReader, Responder, Slice, Status, begin_frame, finish_frame,
 };
 use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
 
@@ -24,12 +24,12 @@ pub async fn serve(context: &CallContext, call: &Call, mut messages: MessageRead
         Ok(cursor) => cursor,
         Err(status) => return respond.fail(&status),
     };
-    let buffered = Rc::clone(respond.buffered());
-    if buffered.is_full() {
+    let account = Rc::clone(respond.account());
+    if account.is_full() {
         return respond.fail(&EtcdError::RequestTooManyRequests.into());
     }
     let Some(mut stream) = ServerStream::open(&context.replies, call, respond) else { return };
-    let sent = send(context, call, cursor, &mut stream, &buffered).await;
+    let sent = send(context, call, cursor, &mut stream, &account).await;
     stream.end(sent);
 }
 
@@ -56,13 +56,13 @@ async fn send(
     call: &Call,
     mut cursor: RangeCursor,
     stream: &mut ServerStream<'_>,
-    buffered: &Rc<BufferedBytes>,
+    account: &Rc<Account>,
 ) -> Result<(), StreamAborted> {
     let mut progress = Progress::More;
     while progress != Progress::Done {
         let needs_backend = progress == Progress::NeedsBackend;
         let expected_bytes = if needs_backend { BACKEND_SLICE_BYTES } else { RANGE_SLICE_BYTES };
-        let mut slice = stream.unless_aborted(Slice::reserve(buffered, expected_bytes)).await?;
+        let mut slice = stream.unless_aborted(Slice::reserve(account, expected_bytes)).await?;
         let read;
         (read, cursor) = match needs_backend {
             true => stream.unless_aborted(on_reader_pool(move || (read_slice(&mut cursor, true), cursor))).await??,
@@ -85,7 +85,7 @@ async fn send(
     reply.encode(&header, &mut message);
     let framed = frame(&message);
     drop((reply, message));
-    let _held = BufferedBytesGuard::new(buffered, framed.len());
+    let _held = Charge::new(account, framed.len());
     stream.send(framed).await
 }
 

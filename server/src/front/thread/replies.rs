@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 
 use super::ended_call::EndedCall;
 use crate::front::transport::{
-    BufferedBytes, Call, CallRecord, HEAD_BYTES, Responder, Slice, Status, StreamMeter, StreamResponder, add_wait,
+    Account, Call, CallRecord, HEAD_BYTES, Responder, Slice, Status, StreamMeter, StreamResponder, add_wait,
     deadline_reached,
 };
 use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, NAMED_WATCHERS_MIN};
@@ -68,7 +68,7 @@ impl Replies {
 
     /// Answers a read with a message in several pieces and counts it; refuses if the client leaves too much unread.
     pub fn finish_pieces(&self, method: GrpcMethod, respond: Responder, pieces: Vec<Bytes>) {
-        if respond.buffered().is_full() {
+        if respond.account().is_full() {
             return self.fail(method, respond, EtcdError::RequestTooManyRequests);
         }
         self.record_success(method, &respond, pieces.iter().map(Bytes::len).sum());
@@ -109,8 +109,8 @@ impl Replies {
             ended.log_if_slow();
         }
         let replies = Rc::clone(self);
-        let buffered = Rc::clone(respond.buffered());
-        StreamedCall { replies, method, deadline, record, bytes, left: HEAD_BYTES + bytes, buffered, slice: None }
+        let account = Rc::clone(respond.account());
+        StreamedCall { replies, method, deadline, record, bytes, left: HEAD_BYTES + bytes, account, slice: None }
     }
 
     /// Counts a streaming call in the metrics, until the result is dropped.
@@ -186,14 +186,14 @@ pub struct StreamedCall {
     bytes: usize,
     /// Bytes that were announced and are not sent yet.
     pub left: usize,
-    buffered: Rc<BufferedBytes>,
+    account: Rc<Account>,
     slice: Option<Slice>,
 }
 
 impl StreamedCall {
     /// Waits until the next part of the reply may be made.
     pub async fn reserve(&mut self, expected_bytes: usize) {
-        self.slice = Some(Slice::reserve(&self.buffered, expected_bytes).await);
+        self.slice = Some(Slice::reserve(&self.account, expected_bytes).await);
     }
 
     /// Sends a part of the reply. Returns false once the client has disconnected, or the call's deadline has passed.

@@ -19,7 +19,7 @@ use super::buffer_totals::ThreadTotal;
 use crate::limits::{LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX, SLICE_PAUSE};
 
 /// The bytes buffered for one connection.
-pub struct BufferedBytes {
+pub struct Account {
     own: Cell<usize>,
     thread: Rc<ThreadTotal>,
     limits: BufferLimits,
@@ -27,7 +27,7 @@ pub struct BufferedBytes {
     excess: Rc<()>,
 }
 
-impl BufferedBytes {
+impl Account {
     /// For a new connection; `thread` is the total of its thread.
     pub fn new(thread: &Rc<ThreadTotal>, limits: BufferLimits) -> Rc<Self> {
         Rc::new(Self { own: Cell::new(0), thread: Rc::clone(thread), limits, excess: Rc::default() })
@@ -65,25 +65,25 @@ impl BufferedBytes {
 }
 
 /// Counts a number of bytes until it is dropped.
-pub struct BufferedBytesGuard {
-    buffered: Rc<BufferedBytes>,
+pub struct Charge {
+    account: Rc<Account>,
     bytes: usize,
     /// How often the bytes count towards the limit of the member.
     copies: usize,
 }
 
-impl BufferedBytesGuard {
-    pub fn new(buffered: &Rc<BufferedBytes>, bytes: usize) -> Self {
-        Self::with_copies(buffered, bytes, 1)
+impl Charge {
+    pub fn new(account: &Rc<Account>, bytes: usize) -> Self {
+        Self::with_copies(account, bytes, 1)
     }
 
     /// Counts a request. Towards the member's limit it counts three times, because the raft log and the store copy it.
-    pub fn of_request(buffered: &Rc<BufferedBytes>, bytes: usize) -> Self {
-        Self::with_copies(buffered, bytes, 3)
+    pub fn of_request(account: &Rc<Account>, bytes: usize) -> Self {
+        Self::with_copies(account, bytes, 3)
     }
 
-    fn with_copies(buffered: &Rc<BufferedBytes>, bytes: usize, copies: usize) -> Self {
-        let mut guard = Self { buffered: Rc::clone(buffered), bytes: 0, copies };
+    fn with_copies(account: &Rc<Account>, bytes: usize, copies: usize) -> Self {
+        let mut guard = Self { account: Rc::clone(account), bytes: 0, copies };
         guard.set(bytes);
         guard
     }
@@ -91,27 +91,27 @@ impl BufferedBytesGuard {
     /// Whether other calls hold much memory. That is so if those of this thread together reach one connection's limit,
     /// or if the member's buffers are full and this call takes at most half of them.
     pub fn has_rivals(&self) -> bool {
-        let Self { buffered, bytes, .. } = self;
-        buffered.thread.bytes() - bytes >= buffered.limits.connection_bytes
-            || (buffered.is_member_full() && *bytes <= buffered.member_bytes_max() / 2)
+        let Self { account, bytes, .. } = self;
+        account.thread.bytes() - bytes >= account.limits.connection_bytes
+            || (account.is_member_full() && *bytes <= account.member_bytes_max() / 2)
     }
 
     /// Changes the number of bytes.
     pub fn set(&mut self, bytes: usize) {
         if bytes != self.bytes {
-            let BufferedBytes { own, thread, .. } = &*self.buffered;
+            let Account { own, thread, .. } = &*self.account;
             own.set(own.get() + bytes - self.bytes);
             thread.resize(self.bytes, bytes, self.copies);
             self.bytes = bytes;
         }
     }
 
-    pub fn counter(&self) -> &Rc<BufferedBytes> {
-        &self.buffered
+    pub fn counter(&self) -> &Rc<Account> {
+        &self.account
     }
 }
 
-impl Drop for BufferedBytesGuard {
+impl Drop for Charge {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -119,45 +119,45 @@ impl Drop for BufferedBytesGuard {
 
 /// Counts a slice of a long reply, from before it is made until its client takes it.
 pub struct Slice {
-    pub bytes: BufferedBytesGuard,
+    pub bytes: Charge,
     _excess: Option<Rc<()>>,
 }
 
 impl Slice {
     /// Lets other tasks run, and waits for room. A full connection has one further slice at a time: what its waiting
     /// replies hold may be all that fills it.
-    pub async fn reserve(buffered: &Rc<BufferedBytes>, expected_bytes: usize) -> Self {
+    pub async fn reserve(account: &Rc<Account>, expected_bytes: usize) -> Self {
         tokio::task::yield_now().await;
-        while buffered.is_full() && Rc::strong_count(&buffered.excess) > 1 {
+        while account.is_full() && Rc::strong_count(&account.excess) > 1 {
             tokio::time::sleep(SLICE_PAUSE).await;
         }
-        let _excess = buffered.is_full().then(|| Rc::clone(&buffered.excess));
-        Self { bytes: BufferedBytesGuard::new(buffered, expected_bytes), _excess }
+        let _excess = account.is_full().then(|| Rc::clone(&account.excess));
+        Self { bytes: Charge::new(account, expected_bytes), _excess }
     }
 }
 
 /// Counts the bytes of a message that has not arrived completely, and says when the rest is no longer awaited.
 pub struct IncompleteMessage {
-    bytes: BufferedBytesGuard,
+    bytes: Charge,
     /// Runs while the message is large.
     time_left: Option<Pin<Box<Sleep>>>,
 }
 
 impl IncompleteMessage {
-    pub fn new(buffered: &Rc<BufferedBytes>) -> Self {
-        Self { bytes: BufferedBytesGuard::of_request(buffered, 0), time_left: None }
+    pub fn new(account: &Rc<Account>) -> Self {
+        Self { bytes: Charge::of_request(account, 0), time_left: None }
     }
 
     /// Whether the connection has reached its limit, so that [`Self::check`] fails.
     pub fn is_full(&self) -> bool {
-        self.bytes.buffered.is_full()
+        self.bytes.account.is_full()
     }
 
     /// Call this before waiting for more of a message of which `bytes` have arrived. An error means that the client
     /// buffers too much, or sends a large message too slowly. Otherwise, the task is woken when the time is over.
     pub fn check(&mut self, bytes: usize, context: &mut Context<'_>) -> Result<(), Status> {
         self.bytes.set(bytes);
-        if bytes > 0 && self.bytes.buffered.is_full() {
+        if bytes > 0 && self.bytes.account.is_full() {
             return Err(EtcdError::RequestTooManyRequests.into());
         }
         if bytes < LARGE_MESSAGE_BYTES_MIN {
@@ -192,20 +192,20 @@ mod tests {
     #[test]
     fn a_connection_is_full_by_itself_or_with_its_thread() {
         let thread = ThreadTotal::alone();
-        let first = BufferedBytes::new(&thread, LIMITS);
-        let second = BufferedBytes::new(&thread, LIMITS);
-        let mut large = BufferedBytesGuard::new(&first, 99);
+        let first = Account::new(&thread, LIMITS);
+        let second = Account::new(&thread, LIMITS);
+        let mut large = Charge::new(&first, 99);
         assert!(!first.is_full());
         large.set(100);
         assert!(first.is_full() && !second.is_full());
-        let small = BufferedBytesGuard::new(&second, 49);
+        let small = Charge::new(&second, 49);
         assert!(!second.is_full(), "149 bytes");
-        let one_more = BufferedBytesGuard::new(&second, 1);
+        let one_more = Charge::new(&second, 1);
         assert!(second.is_full(), "the thread is full, and the connection has reached the floor");
         drop(small);
         drop(one_more);
-        let fair = BufferedBytesGuard::new(&second, 9);
-        let third = BufferedBytesGuard::new(&BufferedBytes::new(&thread, LIMITS), 60);
+        let fair = Charge::new(&second, 9);
+        let third = Charge::new(&Account::new(&thread, LIMITS), 60);
         assert!(!second.is_full(), "below the floor a connection is never full");
         drop((large, fair, third));
         assert!(!first.is_full());
@@ -217,8 +217,8 @@ mod tests {
         let thread = ThreadTotal::alone();
         let limits = BufferLimits { connection_bytes_floor: 2 * LARGE_MESSAGE_BYTES_MIN, ..LIMITS };
         let fill = |bytes| {
-            let connection = BufferedBytes::new(&thread, limits);
-            (BufferedBytesGuard::new(&connection, bytes), connection)
+            let connection = Account::new(&thread, limits);
+            (Charge::new(&connection, bytes), connection)
         };
         let (_below, first) = fill(LARGE_MESSAGE_BYTES_MIN);
         assert!(first.is_full(), "the thread's total is above twice its limit");
@@ -230,23 +230,22 @@ mod tests {
     fn connections_of_different_threads_share_the_limit_of_the_member() {
         const MIB: usize = 1 << 20;
         let member = MemberTotal::new(100 * MIB);
-        let connections = [(); 4].map(|()| BufferedBytes::new(&ThreadTotal::new(&member), BufferLimits::default()));
+        let connections = [(); 4].map(|()| Account::new(&ThreadTotal::new(&member), BufferLimits::default()));
         let [greedy, medium, modest, small] = &connections;
-        let _held =
-            [(medium, 4 * MIB), (modest, MIB), (small, 1_000)].map(|(of, bytes)| BufferedBytesGuard::new(of, bytes));
+        let _held = [(medium, 4 * MIB), (modest, MIB), (small, 1_000)].map(|(of, bytes)| Charge::new(of, bytes));
 
         for (greedy_mib, full_connections) in [(74, 0), (75, 1), (94, 1), (95, 2), (119, 2), (120, 3), (0, 0)] {
-            let _held = BufferedBytesGuard::new(greedy, greedy_mib * MIB);
+            let _held = Charge::new(greedy, greedy_mib * MIB);
             assert_eq!(connections.iter().filter(|connection| connection.is_full()).count(), full_connections);
         }
 
-        let _request = BufferedBytesGuard::of_request(greedy, 32 * MIB);
+        let _request = Charge::of_request(greedy, 32 * MIB);
         assert!(greedy.is_full(), "a request counts three times");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_large_message_must_arrive_in_time() {
-        let connection = BufferedBytes::new(&ThreadTotal::alone(), BufferLimits::default());
+        let connection = Account::new(&ThreadTotal::alone(), BufferLimits::default());
         let mut message = IncompleteMessage::new(&connection);
         let mut check = async |bytes| poll_fn(|context| Poll::Ready(message.check(bytes, context))).await;
         assert_eq!(check(LARGE_MESSAGE_BYTES_MIN - 1).await, Ok(()));
@@ -260,7 +259,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_full_connection_gets_one_slice_at_a_time() {
-        let connection = BufferedBytes::new(&ThreadTotal::alone(), LIMITS);
+        let connection = Account::new(&ThreadTotal::alone(), LIMITS);
         let reserve =
             async |bytes| tokio::time::timeout(100 * SLICE_PAUSE, Slice::reserve(&connection, bytes)).await.ok();
         let slices = [reserve(99).await, reserve(1).await, reserve(1).await, reserve(1).await];

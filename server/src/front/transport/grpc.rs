@@ -21,7 +21,7 @@ use kvorum_telemetry::audit::Requester;
 use kvorum_telemetry::metrics::{GrpcCode, Metrics};
 use kvorum_telemetry::traces::StreamTrace;
 
-use super::buffered_bytes::{BufferedBytes, BufferedBytesGuard, IncompleteMessage};
+use super::buffered_bytes::{Account, Charge, IncompleteMessage};
 use super::call_record::CallRecord;
 use super::inflate_turns::{InflateTurns, Turn};
 use super::payload::Payload;
@@ -61,14 +61,14 @@ pub fn frame_of_reply(header: &Header, reply: &Reply) -> Bytes {
 /// The response half of a unary call.
 pub struct Responder {
     receiver: Receiver,
-    buffered: Rc<BufferedBytes>,
+    account: Rc<Account>,
     /// `None` for a part of another call, see [`Self::for_part`].
     /// Boxed, because a responder is moved several times.
     record: Option<Box<CallRecord>>,
     /// Only for streaming calls.
     meter: Option<Box<StreamMeter>>,
     /// See [`Self::count_request`].
-    request: Option<Box<BufferedBytesGuard>>,
+    request: Option<Box<Charge>>,
 }
 
 /// Where the response to a unary call goes.
@@ -78,17 +78,17 @@ enum Receiver {
 }
 
 impl Responder {
-    /// `content_type` defaults to `application/grpc`. Reply bytes count towards `buffered` until they are sent.
+    /// `content_type` defaults to `application/grpc`. Reply bytes count towards `account` until they are sent.
     pub fn new(
         respond: h2::server::SendResponse<Payload>,
         content_type: Option<HeaderValue>,
-        buffered: &Rc<BufferedBytes>,
+        account: &Rc<Account>,
         record: CallRecord,
     ) -> Self {
         let content_type = content_type.unwrap_or(CONTENT_TYPE);
         Self {
             receiver: Receiver::Connection { respond, content_type },
-            buffered: Rc::clone(buffered),
+            account: Rc::clone(account),
             record: Some(Box::new(record)),
             meter: None,
             request: None,
@@ -96,17 +96,17 @@ impl Responder {
     }
 
     /// For a call that the member makes to its own services on behalf of a client.
-    pub fn for_member(buffered: &Rc<BufferedBytes>, record: CallRecord) -> (Self, ReplyReceiver) {
-        let (responder, receiver) = Self::for_part(buffered);
+    pub fn for_member(account: &Rc<Account>, record: CallRecord) -> (Self, ReplyReceiver) {
+        let (responder, receiver) = Self::for_part(account);
         (Self { record: Some(Box::new(record)), ..responder }, receiver)
     }
 
     /// For a call that is part of another one, as those that take a lock. The metrics count only the whole.
-    pub fn for_part(buffered: &Rc<BufferedBytes>) -> (Self, ReplyReceiver) {
-        let (sender, replies) = reply_channel(buffered);
+    pub fn for_part(account: &Rc<Account>) -> (Self, ReplyReceiver) {
+        let (sender, replies) = reply_channel(account);
         let receiver = Receiver::Member(sender);
-        let buffered = Rc::clone(buffered);
-        (Self { receiver, buffered, record: None, meter: None, request: None }, replies)
+        let account = Rc::clone(account);
+        (Self { receiver, account, record: None, meter: None, request: None }, replies)
     }
 
     /// What is known of the call for metrics and the log.
@@ -138,7 +138,7 @@ impl Responder {
     /// leader, a read index or the check of a token.
     pub fn count_request(&mut self, bytes: usize) {
         if bytes >= COUNTED_REQUEST_BYTES_MIN {
-            self.request = Some(Box::new(BufferedBytesGuard::of_request(&self.buffered, bytes)));
+            self.request = Some(Box::new(Charge::of_request(&self.account, bytes)));
         }
     }
 
@@ -148,8 +148,8 @@ impl Responder {
     }
 
     /// Counts the bytes of the reply until they are sent.
-    pub fn buffered(&self) -> &Rc<BufferedBytes> {
-        &self.buffered
+    pub fn account(&self) -> &Rc<Account> {
+        &self.account
     }
 
     /// Runs `work`; `None` if the client cancels the call first.
@@ -180,7 +180,7 @@ impl Responder {
             Receiver::Member(sender) => return sender.reply(pieces),
         };
         let Ok(mut stream) = respond.send_response(head_of(content_type), false) else { return };
-        if pieces.into_iter().all(|piece| stream.send_data(Payload::new(piece, &self.buffered), false).is_ok()) {
+        if pieces.into_iter().all(|piece| stream.send_data(Payload::new(piece, &self.account), false).is_ok()) {
             drop(stream.send_trailers(trailers(None)));
         }
     }
@@ -219,7 +219,7 @@ impl Responder {
                     head.headers_mut().insert(HistoryName::HEADER, name);
                 }
                 let stream = respond.send_response(head, false).ok()?;
-                StreamSink::Connection { stream, buffered: self.buffered }
+                StreamSink::Connection { stream, account: self.account }
             }
             Receiver::Member(sender) => StreamSink::Member(sender),
         };
@@ -237,7 +237,7 @@ pub struct StreamResponder {
 
 /// Where the responses of a streaming call go.
 enum StreamSink {
-    Connection { stream: SendStream<Payload>, buffered: Rc<BufferedBytes> },
+    Connection { stream: SendStream<Payload>, account: Rc<Account> },
     Member(ReplySender),
 }
 
@@ -252,8 +252,8 @@ impl StreamResponder {
         if let Some(meter) = &self.meter {
             meter.record_sent(messages);
         }
-        let (stream, buffered) = match &mut self.sink {
-            StreamSink::Connection { stream, buffered } => (stream, buffered),
+        let (stream, account) = match &mut self.sink {
+            StreamSink::Connection { stream, account } => (stream, account),
             StreamSink::Member(sender) => return sender.send(frames).await,
         };
         while frames.has_remaining() {
@@ -261,7 +261,7 @@ impl StreamResponder {
             let capacity = poll_fn(|context| stream.poll_capacity(context)).await;
             let Some(Ok(capacity)) = capacity else { return false };
             let chunk = frames.split_to(capacity.min(frames.len()));
-            if !chunk.is_empty() && stream.send_data(Payload::new(chunk, buffered), false).is_err() {
+            if !chunk.is_empty() && stream.send_data(Payload::new(chunk, account), false).is_err() {
                 return false;
             }
         }
@@ -330,9 +330,9 @@ enum MessageSource {
 }
 
 impl MessageReader {
-    /// Bytes of an incomplete message count towards `buffered`.
-    pub fn new(body: Body, frames: MessageFrames, buffered: &Rc<BufferedBytes>, inflating: &InflateTurns) -> Self {
-        let incomplete = IncompleteMessage::new(buffered);
+    /// Bytes of an incomplete message count towards `account`.
+    pub fn new(body: Body, frames: MessageFrames, account: &Rc<Account>, inflating: &InflateTurns) -> Self {
+        let incomplete = IncompleteMessage::new(account);
         let body = FramedBody { body, frames, ended: false, incomplete, inflating: inflating.clone(), turn: None };
         Self { source: MessageSource::Connection(body), counted: None }
     }
@@ -497,11 +497,11 @@ mod tests {
         let serving = async {
             let mut connection = h2::server::Builder::new().handshake(far).await.expect("a handshake");
             let (_, respond) = connection.accept().await.expect("a request").expect("a valid request");
-            let buffered = BufferedBytes::new(
+            let account = Account::new(
                 &crate::front::transport::ThreadTotal::alone(),
                 kvorum_config::limits::BufferLimits::default(),
             );
-            let mut responder = Responder::new(respond, None, &buffered, CallRecord::new(None));
+            let mut responder = Responder::new(respond, None, &account, CallRecord::new(None));
             accepted.send(()).expect("the client is waiting");
             tokio::select! {
                 done = responder.unless_canceled(std::future::pending::<()>()) => assert_eq!(done, None),

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
 
-use super::buffered_bytes::{BufferedBytes, BufferedBytesGuard};
+use super::buffered_bytes::{Account, Charge};
 
 /// Smaller payloads are copied: that is cheaper than one more segment in the system call.
 const SHARED_BYTES_MIN: usize = 4 * 1024;
@@ -21,19 +21,19 @@ thread_local! {
 /// Part of a reply. Its bytes count as buffered for its connection until they are sent.
 pub struct Payload {
     bytes: Bytes,
-    buffered: BufferedBytesGuard,
+    account: Charge,
 }
 
 impl Payload {
-    pub fn new(bytes: Bytes, buffered: &Rc<BufferedBytes>) -> Self {
-        let buffered = BufferedBytesGuard::new(buffered, bytes.len());
-        Self { bytes, buffered }
+    pub fn new(bytes: Bytes, account: &Rc<Account>) -> Self {
+        let account = Charge::new(account, bytes.len());
+        Self { bytes, account }
     }
 
     /// Splits off the first bytes.
     pub fn split_to(&mut self, count: usize) -> Self {
-        let first = Self::new(self.bytes.split_to(count), self.buffered.counter());
-        self.buffered.set(self.bytes.len());
+        let first = Self::new(self.bytes.split_to(count), self.account.counter());
+        self.account.set(self.bytes.len());
         first
     }
 
@@ -71,12 +71,12 @@ impl Buf for Payload {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
-        self.buffered.set(self.bytes.len());
+        self.account.set(self.bytes.len());
     }
 
     fn copy_to_bytes(&mut self, length: usize) -> Bytes {
         let bytes = self.bytes.copy_to_bytes(length);
-        self.buffered.set(self.bytes.len());
+        self.account.set(self.bytes.len());
         bytes
     }
 }
@@ -104,7 +104,7 @@ mod tests {
         let piece = Bytes::from(vec![7; 3 * SHARED_BYTES_MIN]);
         let mut payload = Payload::new(
             piece.clone(),
-            &BufferedBytes::new(&crate::front::transport::ThreadTotal::alone(), BufferLimits::default()),
+            &Account::new(&crate::front::transport::ThreadTotal::alone(), BufferLimits::default()),
         );
         payload.advance(10);
         let slice = &payload.chunk()[..SHARED_BYTES_MIN];

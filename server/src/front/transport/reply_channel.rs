@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::status::Status;
 
-use super::buffered_bytes::BufferedBytes;
+use super::buffered_bytes::Account;
 use super::payload::Payload;
 
 #[derive(Default)]
@@ -30,7 +30,7 @@ struct Channel {
 /// The service's end.
 pub struct ReplySender {
     channel: Rc<RefCell<Channel>>,
-    buffered: Rc<BufferedBytes>,
+    account: Rc<Account>,
 }
 
 /// The caller's end. Dropping it cancels the call.
@@ -43,10 +43,10 @@ pub enum ReplyPart {
     End(Result<(), Status>),
 }
 
-/// Reply bytes count towards `buffered` until the caller has dropped them.
-pub fn reply_channel(buffered: &Rc<BufferedBytes>) -> (ReplySender, ReplyReceiver) {
+/// Reply bytes count towards `account` until the caller has dropped them.
+pub fn reply_channel(account: &Rc<Account>) -> (ReplySender, ReplyReceiver) {
     let channel = Rc::default();
-    (ReplySender { channel: Rc::clone(&channel), buffered: Rc::clone(buffered) }, ReplyReceiver(channel))
+    (ReplySender { channel: Rc::clone(&channel), account: Rc::clone(account) }, ReplyReceiver(channel))
 }
 
 fn wake(waker: &mut Option<Waker>) {
@@ -58,7 +58,7 @@ fn wake(waker: &mut Option<Waker>) {
 impl ReplySender {
     /// Sends a complete reply without waiting.
     pub fn reply(self, pieces: impl IntoIterator<Item = Bytes>) {
-        let pieces = pieces.into_iter().map(|piece| Payload::new(piece, &self.buffered));
+        let pieces = pieces.into_iter().map(|piece| Payload::new(piece, &self.account));
         self.channel.borrow_mut().pieces.extend(pieces);
         self.finish(Ok(()));
     }
@@ -77,7 +77,7 @@ impl ReplySender {
             return false;
         }
         let channel = &mut *self.channel.borrow_mut();
-        channel.pieces.push_back(Payload::new(frames, &self.buffered));
+        channel.pieces.push_back(Payload::new(frames, &self.account));
         wake(&mut channel.receiver);
         true
     }

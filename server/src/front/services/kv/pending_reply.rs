@@ -9,7 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::store_reply::{ReplyOwner, StoreReply, break_off};
 use crate::front::thread::{on_reader_pool, timed_read};
-use crate::front::transport::{BufferedBytesGuard, Status, begin_frame, finish_head};
+use crate::front::transport::{Charge, Status, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
 
 /// Reads and sends a reply: a short one immediately, others in their own task.
@@ -31,7 +31,7 @@ pub fn answer(reply: StoreReply, mut pending: PendingReply) {
     }
 }
 
-async fn finish(reply: StoreReply, pending: PendingReply, progress: Progress, held: BufferedBytesGuard) {
+async fn finish(reply: StoreReply, pending: PendingReply, progress: Progress, held: Charge) {
     let permit = reply.turn().await;
     // Its own bytes are no reason to refuse a reply.
     drop(held);
@@ -54,7 +54,7 @@ pub async fn read_and_send(
         Err(status) => return reply.fail(status),
     };
     let mut held = reply.count(pending.held_bytes());
-    if reply.respond.buffered().is_full() {
+    if reply.respond.account().is_full() {
         pending.forget_partial_result();
         held.set(pending.held_bytes());
     }

@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::pending_reply;
 use super::store_reply::{StoreReply, break_off};
 use crate::front::thread::{StreamedCall, on_reader_pool, read_status, timed_read};
-use crate::front::transport::{BufferedBytesGuard, HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
+use crate::front::transport::{Charge, HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES};
 
 pub fn answer(reply: StoreReply, request: &RangeRequest) {
@@ -62,7 +62,7 @@ async fn finish(
     cursor: RangeCursor,
     progress: Progress,
     permit: Option<OwnedSemaphorePermit>,
-    first_slice: BufferedBytesGuard,
+    first_slice: Charge,
 ) {
     // A waiting range holds only one slice in memory. If all ran at once, each would hold most of its reply, and one
     // round of slices would take seconds.
@@ -172,7 +172,7 @@ async fn collect_range(
     reply: &mut StoreReply,
     mut cursor: RangeCursor,
     mut progress: Progress,
-    mut held: BufferedBytesGuard,
+    mut held: Charge,
 ) -> Result<Collected, Status> {
     let mut pieces = Vec::new();
     let mut pieces_bytes = 0;
@@ -181,7 +181,7 @@ async fn collect_range(
         held.set(reply_bytes + cursor.sort_peak_bytes());
         reply.check_sort(&held, cursor.sort_peak_bytes())?;
 
-        let bytes_max = if reply.respond.buffered().is_full() { RANGE_SLICE_BYTES } else { COLLECTED_RANGE_BYTES_MAX };
+        let bytes_max = if reply.respond.account().is_full() { RANGE_SLICE_BYTES } else { COLLECTED_RANGE_BYTES_MAX };
         match progress {
             Progress::Done => return Ok(Collected::Whole(pieces, cursor.finish())),
             _ if reply_bytes > bytes_max => {

@@ -11,8 +11,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::front::thread::{CallContext, StreamedCall, read_status};
 use crate::front::transport::{
-    BufferedBytesGuard, Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame,
-    finish_head, frame_of_reply,
+    Call, Charge, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame, finish_head,
+    frame_of_reply,
 };
 use crate::limits::{SMALL_SORT_BYTES_MAX, SPLIT_REPLY_BYTES_MIN};
 
@@ -35,7 +35,7 @@ impl StoreReply {
     pub fn is_overloaded(&self) -> bool {
         matches!(self.owner, ReplyOwner::ReadOnly(_))
             && self.respond.record().is_some()
-            && self.respond.buffered().is_full()
+            && self.respond.account().is_full()
     }
 
     /// Whether to read another slice of a long reply, of which `found_bytes` are known so far. Returns false if the
@@ -53,15 +53,15 @@ impl StoreReply {
     }
 
     /// Counts what was read for a long reply as buffered for its client.
-    pub fn count(&self, bytes: usize) -> BufferedBytesGuard {
-        BufferedBytesGuard::new(self.respond.buffered(), bytes)
+    pub fn count(&self, bytes: usize) -> Charge {
+        Charge::new(self.respond.account(), bytes)
     }
 
     /// Ends a sort for which there is no room. Unlike other reads, it cannot go on with less memory. `held` counts
     /// all memory of the call, including `sort_bytes`.
-    pub fn check_sort(&self, held: &BufferedBytesGuard, sort_bytes: usize) -> Result<(), Status> {
-        let buffered = self.respond.buffered();
-        if sort_bytes <= SMALL_SORT_BYTES_MAX || !buffered.is_full() {
+    pub fn check_sort(&self, held: &Charge, sort_bytes: usize) -> Result<(), Status> {
+        let account = self.respond.account();
+        if sort_bytes <= SMALL_SORT_BYTES_MAX || !account.is_full() {
             return Ok(());
         }
 
@@ -70,8 +70,8 @@ impl StoreReply {
         if self.is_overloaded() && held.has_rivals() {
             return Err(EtcdError::RequestTooManyRequests.into());
         }
-        if buffered.is_member_full() {
-            let bytes_max = buffered.member_bytes_max();
+        if account.is_member_full() {
+            let bytes_max = account.member_bytes_max();
             let text =
                 format!("this sort and other calls need more than {bytes_max} bytes; use a smaller range or limit");
             return Err(Status::new(Code::ResourceExhausted, text));
