@@ -7,14 +7,6 @@ pub const SIMPLE_TOKENS_MAX: usize = 1_000_000;
 /// oldest is refused. Each keeps its call in memory.
 pub const AWAITED_TOKENS_MAX: usize = 128;
 
-/// Logins and password changes waiting for a thread; further ones are refused. At etcd's default cost a thread handles
-/// about twenty per second.
-pub const PASSWORD_QUEUE_MAX: usize = 64;
-
-/// JSON Web Tokens waiting to be verified or signed; further ones are refused. A thread verifies about ten thousand per
-/// second.
-pub const SIGNATURE_QUEUE_MAX: usize = 1024;
-
 /// There is one password thread for this many cores, and at least one.
 pub const PASSWORD_THREADS_PER_CORE_DIVISOR: usize = 2;
 

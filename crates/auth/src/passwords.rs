@@ -1,32 +1,72 @@
-//! Hashes passwords on a few separate threads with a short queue, so that connection threads never do it. When the
-//! queue is full, requests are refused: a flood of logins delays only logins. Token signatures have their own pool, so
-//! that callers who already have a token do not wait behind logins.
+//! Hashes passwords on a few separate threads, so that connection threads never do it. Callers take turns, so a flood of
+//! logins delays mostly itself. Token signatures have their own pool, so that callers who already have a token do not
+//! wait behind logins.
+//!
+//! The queue has no limit of its own: a job exists as long as its call, whose memory the server counts.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use kvorum_api::EtcdError;
+use kvorum_base::fair_queue::{Choice, FairQueue};
 use kvorum_base::instruments::Counter;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
-use crate::limits::{PASSWORD_QUEUE_MAX, PASSWORD_THREADS_PER_CORE_DIVISOR, SIGNATURE_QUEUE_MAX};
+use crate::limits::PASSWORD_THREADS_PER_CORE_DIVISOR;
 
 /// bcrypt ignores all further bytes of a password; Go's implementation refuses to hash longer ones.
 pub const PASSWORD_BYTES_MAX: usize = 72;
 
-type Job = Box<dyn FnOnce() + Send>;
+/// Its caller owns a job, so the job is gone when the caller gives up.
+type Job = Mutex<Option<Box<dyn FnOnce() + Send>>>;
 
 #[derive(Default)]
-struct Queue {
-    jobs: VecDeque<Job>,
+struct WaitingJobs {
+    /// By address and user.
+    jobs: FairQueue<(Option<IpAddr>, String), Weak<Job>>,
+    /// Whether a caller has given up waiting since the last job began.
+    has_lost_caller: bool,
+    /// How many of `jobs` may belong to callers that have given up.
+    abandoned: usize,
     closed: bool,
+}
+
+impl WaitingJobs {
+    /// Once callers give up, the oldest of the others are about to do so too, and the work for them would be in vain. So
+    /// the newest job goes first then.
+    fn take(&mut self) -> Option<Arc<Job>> {
+        let is_overloaded = std::mem::take(&mut self.has_lost_caller);
+        let next = || if is_overloaded { self.jobs.take_last() } else { self.jobs.take(|_| Choice::Take) };
+        std::iter::from_fn(next).find_map(|job| job.upgrade())
+    }
+}
+
+/// Tells the pool if it is dropped before its job has begun.
+struct QueuedJob<'a> {
+    job: Arc<Job>,
+    pool: &'a PoolState,
+}
+
+impl Drop for QueuedJob<'_> {
+    fn drop(&mut self) {
+        if self.job.lock().take().is_none() {
+            return;
+        }
+        let mut queue = self.pool.queue.lock();
+        queue.has_lost_caller = true;
+        queue.abandoned += 1;
+        if queue.abandoned > queue.jobs.len() / 2 {
+            queue.jobs.retain(|job| job.strong_count() > 0);
+            queue.abandoned = 0;
+        }
+    }
 }
 
 #[derive(Default)]
 struct PoolState {
-    queue: Mutex<Queue>,
+    queue: Mutex<WaitingJobs>,
     filled: Condvar,
     finished: Counter,
     busy_microseconds: Counter,
@@ -58,32 +98,28 @@ impl Pool {
         Self { purpose, shared: Arc::default(), started: OnceLock::new(), threads }
     }
 
-    fn queue_max(&self) -> usize {
-        match self.purpose {
-            PoolPurpose::Passwords => PASSWORD_QUEUE_MAX,
-            PoolPurpose::Signatures => SIGNATURE_QUEUE_MAX,
-        }
-    }
-
-    /// Runs `work` on a thread of the pool.
+    /// Runs `work` on a thread of the pool. All such work shares one turn.
     ///
     /// # Errors
-    /// `RequestTooManyRequests` if the queue is full, `Stopped` if the member is stopping.
+    /// `Stopped` if the member is stopping.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, EtcdError> {
+        self.run_for(None, "", work).await
+    }
+
+    /// Like [`Self::run`], in the turn of an existing user at this address.
+    pub async fn run_for<T: Send + 'static>(
+        &self,
+        client: Option<SocketAddr>,
+        user: &str,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, EtcdError> {
         self.started.get_or_init(|| self.start());
         let (sender, receiver) = oneshot::channel();
-        {
-            let mut queue = self.shared.queue.lock();
-            if queue.jobs.len() >= self.queue_max() {
-                return Err(EtcdError::RequestTooManyRequests);
-            }
-            queue.jobs.push_back(Box::new(move || {
-                // Skip the work if the caller has given up.
-                if !sender.is_closed() {
-                    drop(sender.send(work()));
-                }
-            }));
-        }
+        let job: Job = Mutex::new(Some(Box::new(move || drop(sender.send(work())))));
+        let queued = QueuedJob { job: Arc::new(job), pool: &self.shared };
+
+        let (address, port) = client.map(|client| (client.ip(), usize::from(client.port()))).unzip();
+        self.shared.queue.lock().jobs.push((address, user.to_owned()), port.unwrap_or(0), Arc::downgrade(&queued.job));
         self.shared.filled.notify_one();
         receiver.await.map_err(|_| EtcdError::Stopped)
     }
@@ -112,10 +148,7 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        let mut queue = self.shared.queue.lock();
-        queue.closed = true;
-        queue.jobs.clear();
-        drop(queue);
+        self.shared.queue.lock().closed = true;
         self.shared.filled.notify_all();
     }
 }
@@ -127,14 +160,15 @@ fn work(shared: &PoolState) {
             if queue.closed {
                 return;
             }
-            match queue.jobs.pop_front() {
+            match queue.take() {
                 Some(job) => break job,
                 None => shared.filled.wait(&mut queue),
             }
         };
         drop(queue);
+        let Some(work) = job.lock().take() else { continue };
         let began = Instant::now();
-        job();
+        work();
         shared.finished.increment();
         shared.busy_microseconds.add(u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX));
     }
@@ -194,31 +228,44 @@ mod tests {
         );
     }
 
-    #[tokio::test]
-    async fn jobs_beyond_the_queue_limit_are_refused_and_the_others_run() {
-        assert_eq!([1, 3, 4].map(|cores| Pool::new(PoolPurpose::Passwords, cores).threads), [1, 1, 2]);
-        fill_queue(Pool::new(PoolPurpose::Passwords, 1), 64).await;
-        fill_queue(Pool::new(PoolPurpose::Signatures, 1), 1024).await;
-    }
-
-    async fn fill_queue(pool: Pool, limit: usize) {
+    /// Queues a job for each user behind a running one, lets the first `leaving` callers give up, and returns the order
+    /// in which the others run.
+    async fn order_of(users: &[&'static str], leaving: usize) -> Vec<usize> {
+        let pool = Pool::new(PoolPurpose::Passwords, 1);
         let (open, gate) = std::sync::mpsc::channel::<()>();
-        let held = pool.run(move || gate.recv().is_ok());
-        let mut held = std::pin::pin!(held);
+        let mut held = std::pin::pin!(pool.run(move || gate.recv().is_ok()));
         let mut context = Context::from_waker(Waker::noop());
         assert!(held.as_mut().poll(&mut context).is_pending());
         while !pool.shared.queue.lock().jobs.is_empty() {
             tokio::task::yield_now().await;
         }
-        let mut waiting: Vec<_> = (0..limit).map(|number| Box::pin(pool.run(move || number))).collect();
-        for one in &mut waiting {
-            assert!(one.as_mut().poll(&mut context).is_pending());
+
+        let (ran, order) = std::sync::mpsc::channel();
+        let mut waiting = Vec::new();
+        for (number, user) in users.iter().enumerate() {
+            let ran = ran.clone();
+            waiting.push(Box::pin(pool.run_for(None, user, move || ran.send(number).is_ok())));
+            assert!(waiting[number].as_mut().poll(&mut context).is_pending());
         }
-        assert_eq!(pool.run(|| 0).await, Err(EtcdError::RequestTooManyRequests));
+        waiting.drain(..leaving);
+        assert!(pool.shared.queue.lock().jobs.len() <= 2 * waiting.len() + 2);
+
         open.send(()).expect("a job waits for the gate");
-        assert_eq!(held.await, Ok(true));
-        for (number, one) in waiting.into_iter().enumerate() {
-            assert_eq!(one.await, Ok(number));
+        for one in waiting {
+            assert_eq!(one.await, Ok(true));
         }
+        order.try_iter().collect()
+    }
+
+    #[tokio::test]
+    async fn a_flood_is_served_whole_and_delays_another_user_by_one_job() {
+        assert_eq!([1, 3, 4].map(|cores| Pool::new(PoolPurpose::Passwords, cores).threads), [1, 1, 2]);
+        let order = order_of(&[&["flood"; 2000][..], &["quiet"]].concat(), 0).await;
+        assert_eq!((order.len(), &order[..3]), (2001, &[0, 2000, 1][..]));
+    }
+
+    #[tokio::test]
+    async fn the_newest_job_goes_first_when_callers_give_up() {
+        assert_eq!(order_of(&["flood"; 100], 97).await, [99, 97, 98]);
     }
 }

@@ -3,12 +3,14 @@
 //! identifiers ([`ids`]), URLs ([`urls`]),
 //! flags of command lines ([`flags`]), quoting for a [`shell`], manual pages ([`manual`]), sizes and times for people
 //! ([`units`]), metrics ([`instruments`]), thread priorities ([`scheduling`]), rate limits for repeated log lines
-//! ([`repeats`]), the text of [`secret_files`], and a seeded random number generator ([`random`]).
+//! ([`repeats`]), the text of [`secret_files`], a [`fair_queue`],
+//! and a seeded random number generator ([`random`]).
 //!
 //! Nothing here opens a file or a socket, or depends on how a member works.
 
 pub mod calendar;
 pub mod clock;
+pub mod fair_queue;
 pub mod flags;
 pub mod golang;
 pub mod ids;

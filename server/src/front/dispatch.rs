@@ -177,10 +177,10 @@ impl Dispatcher {
                     () = deadline_reached(call.deadline) => Err(late_status()),
                 }
             };
-            // Long reads end when their client leaves. Other calls may have begun a change, and must complete it.
+            // Long reads and logins end when their client leaves. Other calls may have to complete a change.
             let work = task_waits::observe(work);
             let observed = match call.method {
-                M::Hash | M::HashKv | M::LeaseTimeToLive => respond.unless_canceled(work).await,
+                M::Hash | M::HashKv | M::LeaseTimeToLive | M::Authenticate => respond.unless_canceled(work).await,
                 _ => Some(work.await),
             };
             let Some((result, waits)) = observed else {

@@ -33,7 +33,7 @@ pub async fn answer(core: &Core, method: AuthMethod, call: &Call, message: Bytes
         };
     }
     let mut request = match method {
-        M::Authenticate => return authenticate(core, message).await,
+        M::Authenticate => return authenticate(core, call, message).await,
         M::AuthStatus => return status(core, message).await,
         M::AuthEnable => request!(auth_enable),
         M::AuthDisable if core.config.requires_auth => return Err(Status::new(Code::FailedPrecondition, REQUIRED)),
@@ -138,16 +138,16 @@ async fn check_admin_before_hashing(core: &Core, call: &Call) -> Result<(), Stat
 
 /// Checks the password, then proposes the login so that every member learns the token. Starts again if users, roles or
 /// permissions changed meanwhile, since the password may have changed too.
-async fn authenticate(core: &Core, message: Bytes) -> Result<Bytes, Status> {
+async fn authenticate(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let login: AuthenticateRequest = decode(&message)?;
     if core.status.is_isolated() {
-        return authenticate_locally(core, &login).await;
+        return authenticate_locally(core, call, &login).await;
     }
     linearize(core).await?;
     for _ in 0..LOGIN_ATTEMPTS_MAX {
         let auth = core.reader.auth();
         let checked_revision = auth.revision();
-        check_password(core, &login, auth.password_hash(&login.name))
+        check_password(core, call, &login, auth.password_hash(&login.name))
             .await
             .inspect_err(|status| log_refused_login(&core.authenticator, &login.name, status))?;
         let request = InternalAuthenticateRequest {
@@ -168,9 +168,9 @@ async fn authenticate(core: &Core, message: Bytes) -> Result<Bytes, Status> {
 
 /// A login at a member that has lost its files, so that an operator can save its data. Such a member writes no log, so
 /// it checks the password against its own copy of the users, and no other member learns a simple token.
-async fn authenticate_locally(core: &Core, login: &AuthenticateRequest) -> Result<Bytes, Status> {
+async fn authenticate_locally(core: &Core, call: &Call, login: &AuthenticateRequest) -> Result<Bytes, Status> {
     let auth = core.reader.auth();
-    check_password(core, login, auth.password_hash(&login.name))
+    check_password(core, call, login, auth.password_hash(&login.name))
         .await
         .inspect_err(|status| log_refused_login(&core.authenticator, &login.name, status))?;
 
@@ -192,6 +192,7 @@ async fn authenticate_locally(core: &Core, login: &AuthenticateRequest) -> Resul
 
 async fn check_password(
     core: &Core,
+    call: &Call,
     login: &AuthenticateRequest,
     hash: Result<Option<&[u8]>, EtcdError>,
 ) -> Result<(), Status> {
@@ -200,7 +201,8 @@ async fn check_password(
         return Err(EtcdError::RequestTooManyRequests.into());
     }
     let password = login.password.clone();
-    let is_correct = core.authenticator.passwords.run(move || passwords::is_password(&password, &hash)).await?;
+    let check = move || passwords::is_password(&password, &hash);
+    let is_correct = core.authenticator.passwords.run_for(call.client, &login.name, check).await?;
     if is_correct { Ok(()) } else { Err(EtcdError::AuthFailed.into()) }
 }
 

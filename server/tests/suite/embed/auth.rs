@@ -570,9 +570,8 @@ fn a_lease_expires_whatever_the_permissions_on_its_keys() {
     });
 }
 
-/// Logins are expensive: those that do not fit into the queue are refused, and other requests do not wait for them.
 #[test]
-fn a_flood_of_logins_is_refused_in_part() {
+fn a_flood_of_logins_is_served() {
     run(async {
         let member = start_with(with_fast_bcrypt);
         let client = member.client();
@@ -586,17 +585,9 @@ fn a_flood_of_logins_is_refused_in_part() {
             })
             .collect();
         client.put_as(&root, "k").await.expect("root may write");
-        let mut accepted = 0;
-        let mut refused = 0;
         for login in logins {
-            match login.await.expect("the login task finishes") {
-                Ok(_) => accepted += 1,
-                Err(status) if status.message() == "etcdserver: too many requests" => refused += 1,
-                Err(status) => panic!("{status}"),
-            }
+            login.await.expect("the login task finishes").expect("every login gets its turn");
         }
-        // The queue empties while the logins arrive, so the number of refusals depends on the machine.
-        assert!(accepted >= 64 && refused > 0, "{accepted} logins, {refused} refused");
     });
 }
 
