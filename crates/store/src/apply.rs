@@ -130,6 +130,7 @@ pub struct Writer {
     pub(crate) taken: Position,
     pub(crate) storage_version: Option<String>,
     pub(crate) size_in_use_bytes: u64,
+    pub(crate) checks_quota: bool,
     pub(crate) pauses: Pauses,
     /// Set when a log entry could not be applied (`ApplyFailure`), perhaps after making part of its changes. Nothing is
     /// committed to the backend afterwards, so that the partial changes never become durable.
@@ -358,6 +359,12 @@ impl Writer {
     /// Sets the database size that is compared with the quota. Call it after each backend commit.
     pub fn set_backend_size(&mut self, in_use_bytes: u64) {
         self.size_in_use_bytes = in_use_bytes;
+    }
+
+    /// Reports no error for a write that exceeds the quota when it is applied, because the caller makes room or raises
+    /// the alarm by itself. Such a write takes effect in any case.
+    pub fn leave_quota_to_caller(&mut self) {
+        self.checks_quota = false;
     }
 
     pub fn reader(&self) -> Reader {
@@ -712,7 +719,7 @@ impl Writer {
     /// quota. As in etcd, this runs after the request was applied, so the request takes effect although its client gets
     /// the error.
     fn check_quota(&self, cost: u64, effects: &mut Effects) -> Result<(), EtcdError> {
-        let Some(quota_bytes) = self.config.quota_bytes else { return Ok(()) };
+        let Some(quota_bytes) = self.config.quota_bytes.filter(|_| self.checks_quota) else { return Ok(()) };
         if cost == 0 || self.size_in_use_bytes.saturating_add(cost) < quota_bytes {
             return Ok(());
         }

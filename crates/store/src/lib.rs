@@ -73,6 +73,7 @@ pub use open::{
 };
 pub use operations::OperationCounts;
 pub use reader::lock_keys::LockKey;
+pub use reader::resident::Resident;
 pub use reader::{Reader, Statistics};
 pub use reply::{Header, OpReply, RangeReply, Reply, TxnReply};
 pub use request_kind::RequestKind;

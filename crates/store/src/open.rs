@@ -130,6 +130,7 @@ pub fn open_with(
         size_in_use_bytes: backend.size_in_use_bytes(),
         pauses: Pauses::default(),
         has_failed: false,
+        checks_quota: true,
         changes: None,
     };
 
@@ -262,8 +263,6 @@ impl Loaded {
         // The store's revision can be above the last stored revision, if a compaction has removed the newest records.
         let revision = last_revision.max(meta.compact_revision()).max(FIRST_REVISION);
 
-        index.count_changes(meta.compact_revision().max(0));
-
         // Attach the keys to their leases. A stored key may name a lease that does not exist, and then has no lease.
         let mut lease_table = Leases::default();
         for lease in &leases {
@@ -275,6 +274,7 @@ impl Loaded {
                 entry.set_lease(LeaseId::NONE);
             }
         }
+        index.count_contents(meta.compact_revision().max(0));
 
         let alarms = read_alarms(backend)?;
         let membership = read_membership(backend)?;

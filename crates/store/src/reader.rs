@@ -1,13 +1,13 @@
 //! Read access to the store while it changes. A reader is cheap to clone and can be used from any thread.
 
 pub(crate) mod lock_keys;
+pub(crate) mod resident;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmType, RangeRequest, TxnRequest};
 use kvorum_api::{EtcdError, LeaseId, LogIndex};
-use parking_lot::RwLockWriteGuard;
 
 use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
@@ -30,9 +30,6 @@ use crate::revision::{KvBytes, Revision};
 use crate::shared::{Pin, SharedStore};
 use crate::version::{FIRST_STORAGE_VERSION, Version};
 use crate::watch::Interest;
-
-/// A second index of this size matters little beside the memory that every member needs.
-const SMALL_INDEX_BYTES: u64 = 8 * 1024 * 1024;
 
 /// A handle for reading the store. Methods that may read the backend say so: they can block on the disk, and must not
 /// be called on a thread that serves connections.
@@ -419,21 +416,6 @@ impl Reader {
     /// Begins to load the current values that are not in memory, as after [`crate::open_with`].
     pub fn value_loader(&self) -> ValueLoader {
         ValueLoader::new(self.shared.clone())
-    }
-
-    /// Frees the values that the index holds, to make room for the index of a received database. Reads get slower, but
-    /// give the same answers.
-    ///
-    /// Returns whether that has made enough room: two indexes may take 1.5 times the memory of one with its values.
-    pub fn make_room_for_second_index(&self) -> bool {
-        let mut index_bytes = 0;
-        let mut next = Some(Box::default());
-        while let Some(from) = next {
-            let mut index = self.shared.index.write();
-            next = index.free_some_values(&from, &mut index_bytes);
-            RwLockWriteGuard::unlock_fair(index);
-        }
-        index_bytes <= self.shared.index.read().freed_value_bytes() + SMALL_INDEX_BYTES
     }
 
     pub fn statistics(&self) -> Statistics {

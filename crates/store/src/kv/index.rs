@@ -53,9 +53,13 @@ pub(crate) struct Index {
     live_keys_so_far: u64,
     /// The number of existing keys at the last complete revision, which readers see.
     live_keys: u64,
+    /// The sum of [`KeyEntry::resident_bytes`].
+    pub(crate) resident_bytes: u64,
+    /// The part of `resident_bytes` that the last compaction has left for keys that were deleted at its very revision.
+    pub(crate) lingering_bytes: u64,
     value_bytes: u64,
-    value_bytes_max: u64,
-    /// The size of all values that [`Self::free_some_values`] has freed; `None` if it was never called.
+    pub(crate) value_bytes_max: u64,
+    /// The size of all values that [`Self::give_up_some_values`] has freed; `None` if it was never called.
     freed_value_bytes: Option<u64>,
 }
 
@@ -67,6 +71,8 @@ impl Index {
             empty_records: Vec::new(),
             live_keys_so_far: 0,
             live_keys: 0,
+            resident_bytes: 0,
+            lingering_bytes: 0,
             value_bytes: 0,
             value_bytes_max,
             freed_value_bytes: None,
@@ -161,13 +167,14 @@ impl Index {
         encode: impl FnOnce(&Stamp) -> KvBytes,
     ) -> (KvBytes, Option<Overwritten>) {
         self.changes.add(revision.main, 1);
-        let Self { keys, live_keys_so_far, value_bytes, value_bytes_max, .. } = self;
+        let Self { keys, live_keys_so_far, resident_bytes, value_bytes, value_bytes_max, .. } = self;
         keys.update(key, |found| {
             let Some(entry) = found else {
                 let stamp = Stamp { revision, create_revision: revision.main, version: 1 };
                 let value = encode(&stamp);
                 let kept = keep_within_budget(value_bytes, *value_bytes_max, &value);
                 let entry = KeyEntry::new(key, kept, stamp, lease);
+                *resident_bytes += entry.resident_bytes();
                 *live_keys_so_far += 1;
                 return (Some(entry), (value, None));
             };
@@ -180,9 +187,11 @@ impl Index {
 
             *value_bytes -= entry.value_bytes();
             let kept = keep_within_budget(value_bytes, *value_bytes_max, &value);
-            let old_value = entry.push(stamp, kept);
             let old_lease = entry.lease();
-            entry.set_lease(lease);
+            let old_value = counting(resident_bytes, entry, |entry| {
+                entry.set_lease(lease);
+                entry.push(stamp, kept)
+            });
             if !existed {
                 *live_keys_so_far += 1;
             }
@@ -205,9 +214,12 @@ impl Index {
             let previous = entry.latest();
             self.value_bytes -= entry.value_bytes();
             let tombstone = encode();
-            let value = entry.push(Stamp::tombstone(revision), None);
             let lease = entry.lease();
-            entry.set_lease(LeaseId::NONE);
+            let value = counting(&mut self.resident_bytes, entry, |entry| {
+                let value = entry.push(Stamp::tombstone(revision), None);
+                entry.set_lease(LeaseId::NONE);
+                value
+            });
             self.live_keys_so_far -= 1;
             self.changes.add(revision.main, 1);
             (None, Some((tombstone, Overwritten { stamp: previous, value, lease })))
@@ -261,7 +273,8 @@ impl Index {
                 deleted.record_bytes += frame_len(entry.key().len());
                 self.value_bytes -= entry.value_bytes();
                 self.live_keys_so_far -= 1;
-                entry.delete_in_place(Revision::new(first.main, first.sub + deleted.count as i64));
+                let revision = Revision::new(first.main, first.sub + deleted.count as i64);
+                counting(&mut self.resident_bytes, entry, |entry| entry.delete_in_place(revision));
                 deleted.count += 1;
             }
             ControlFlow::Continue(())
@@ -277,7 +290,9 @@ impl Index {
     pub(crate) fn free_deleted_values(&mut self, first: &[u8], last: &[u8]) {
         self.keys.change_slices::<()>(first, Bound::Included(last), |entries| {
             KeyEntry::prefetch(entries);
-            entries.iter_mut().for_each(KeyEntry::free_deleted_value);
+            entries
+                .iter_mut()
+                .for_each(|entry| counting(&mut self.resident_bytes, entry, KeyEntry::free_deleted_value));
             ControlFlow::Continue(())
         });
     }
@@ -292,13 +307,20 @@ impl Index {
             }
             for entry in entries {
                 self.value_bytes -= entry.value_bytes();
-                *self.freed_value_bytes.get_or_insert(0) += entry.value_bytes();
                 entry.free_value();
                 *kept_bytes += entry.memory_bytes() as u64;
                 has_freed = true;
             }
             ControlFlow::Continue(())
         })
+    }
+
+    /// Like [`Self::free_some_values`], to make room for the index of a received database.
+    pub(crate) fn give_up_some_values(&mut self, from: &[u8], kept_bytes: &mut u64) -> Option<Box<[u8]>> {
+        let before = self.value_bytes;
+        let next = self.free_some_values(from, kept_bytes);
+        *self.freed_value_bytes.get_or_insert(0) += before - self.value_bytes;
+        next
     }
 
     /// Runs one step of compacting the index to revision `at`, starting at key `from`. The step ends after about
@@ -318,19 +340,28 @@ impl Index {
             on_dropped(stamp);
         };
 
+        if from.is_empty() {
+            self.lingering_bytes = 0;
+        }
         let mut effort = 0;
         self.keys.retain_from(from, at, |entry| {
             if effort >= limit {
                 return None;
             }
             effort += 1;
-            match entry.compact(at, limit, on_dropped) {
+            match counting(&mut self.resident_bytes, entry, |entry| entry.compact(at, limit, on_dropped)) {
                 Compacted::Complete(dropped) => {
                     effort += dropped;
+                    if entry.is_deleted_at(at) {
+                        self.lingering_bytes += entry.resident_bytes();
+                    }
                     Some(Retention::Keep)
                 }
                 Compacted::Partial => None,
-                Compacted::Removed => Some(Retention::Remove),
+                Compacted::Removed => {
+                    self.resident_bytes -= entry.resident_bytes();
+                    Some(Retention::Remove)
+                }
             }
         })
     }
@@ -386,10 +417,15 @@ impl Index {
         Self { keys, live_keys_so_far: live_keys, live_keys, ..Self::new(value_bytes_max) }
     }
 
-    /// Counts the changes of each revision from `first` on, once the index is built from a database.
-    pub(crate) fn count_changes(&mut self, first: i64) {
+    /// Counts the memory, and the changes of each revision from the compact revision `first` on, once the index is built
+    /// from a database.
+    pub(crate) fn count_contents(&mut self, first: i64) {
         self.changes.forget_before(first);
         for entry in self.keys.range(&[], Bound::Unbounded) {
+            self.resident_bytes += entry.resident_bytes();
+            if entry.is_deleted_at(first) {
+                self.lingering_bytes += entry.resident_bytes();
+            }
             let mains = entry.newest_first().map(|stamp| stamp.revision.main);
             mains.take_while(|main| *main >= first).for_each(|main| self.changes.add(main, 1));
         }
@@ -402,6 +438,15 @@ impl Index {
     pub(crate) fn entries_mut(&mut self) -> impl Iterator<Item = &mut KeyEntry> {
         self.keys.iter_mut()
     }
+}
+
+/// Changes an entry, and keeps the sum of its resident bytes current.
+#[inline]
+fn counting<T>(resident_bytes: &mut u64, entry: &mut KeyEntry, change: impl FnOnce(&mut KeyEntry) -> T) -> T {
+    *resident_bytes -= entry.resident_bytes();
+    let changed = change(entry);
+    *resident_bytes += entry.resident_bytes();
+    changed
 }
 
 /// Returns `value` and adds its size to `value_bytes`, if the memory budget for values has room for it.

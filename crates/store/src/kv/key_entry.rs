@@ -294,6 +294,31 @@ impl KeyEntry {
         size_of::<Self>() + self.key().len() + cold_bytes
     }
 
+    /// What the key costs the member without its value: [`Self::memory_bytes`], the spare room of allocations, and the
+    /// copies of the key.
+    #[inline]
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        /// The entry's share of its chunk, and the rounding of a short key.
+        const TABLE_BYTES: usize = 24;
+        /// A key in the tree of its lease, without the key's own bytes.
+        const ATTACHMENT_BYTES: usize = 72;
+        /// A longer tombstone takes pages of its own, which LMDB may keep in memory until the commit.
+        const SHORT_KEY_BYTES_MAX: usize = 4000;
+
+        let key_bytes = self.key().len() + self.key().len() / 8;
+        let copies = if key_bytes > SHORT_KEY_BYTES_MAX { 2 } else { 1 };
+        let cold_bytes = self.cold.as_ref().map_or(0, |cold| {
+            let lease_bytes = if cold.lease == LeaseId::NONE { 0 } else { ATTACHMENT_BYTES + key_bytes };
+            size_of::<ColdFields>() + 2 * cold.stamps.len_bytes() + lease_bytes
+        });
+        (size_of::<Self>() + TABLE_BYTES + copies * key_bytes + cold_bytes) as u64
+    }
+
+    /// Whether the key's last change was a deletion at this main revision.
+    pub(crate) fn is_deleted_at(&self, main: i64) -> bool {
+        self.main == main && !self.is_live()
+    }
+
     /// The size of the packed list of the key's revisions.
     pub(crate) fn packed_bytes(&self) -> usize {
         self.cold.as_ref().map_or(0, |cold| cold.stamps.len_bytes())

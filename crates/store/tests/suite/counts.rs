@@ -320,6 +320,34 @@ fn a_compaction_leaves_uncommitted_tombstones_in_the_index() {
 }
 
 #[test]
+fn the_memory_of_the_index_is_the_same_after_a_restart_and_returns_with_compactions() {
+    let mut store = Harness::new(config(u64::MAX), Commits::Eager);
+    let compact = |store: &mut Harness| {
+        let compaction = Some(CompactionRequest { revision: store.reader.revision(), physical: false });
+        store.apply(InternalRaftRequest { compaction, ..Default::default() }).expect("applied");
+        store.compact_fully(1_000);
+        store.commit();
+        let resident = store.reader.resident();
+        store.restart();
+        assert_eq!(store.reader.resident(), resident);
+        resident
+    };
+    put(&mut store, 0..12_000);
+    put(&mut store, 5_000..12_000);
+    let full = compact(&mut store);
+
+    store.reader.set_value_budget(full.value_bytes / 2);
+    assert!((full.value_bytes / 3..=full.value_bytes / 2).contains(&store.reader.resident().value_bytes));
+
+    delete(&mut store, &(0..12_000));
+    let deleted = compact(&mut store);
+    assert_eq!((deleted.index_bytes, deleted.lingering_bytes), (full.index_bytes, full.index_bytes));
+    put(&mut store, 0..1);
+    let freed = compact(&mut store);
+    assert_eq!((freed.index_bytes, freed.lingering_bytes), (full.index_bytes / 12_000, 0));
+}
+
+#[test]
 fn long_values_are_sorted_by_their_beginnings_unless_these_are_alike() {
     const KEYS: u64 = 130;
     const VALUE_BYTES: usize = 40_000;
