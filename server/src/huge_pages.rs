@@ -4,6 +4,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kvorum_config::memory::anonymous_bytes;
+
 /// From this much memory on, without mapped files, huge pages are allowed.
 const MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
 
@@ -29,17 +31,9 @@ pub(crate) fn allow_for_index(index_bytes: u64, file_bytes: u64) {
 
 /// Allows huge pages if the process is large, or will be once it has taken `expected_bytes` more.
 pub(crate) fn allow_if_large(expected_bytes: u64) {
-    if IS_POSTPONED.load(Ordering::Relaxed) && memory_bytes().unwrap_or(0) + expected_bytes >= MEMORY_BYTES_MIN {
+    if IS_POSTPONED.load(Ordering::Relaxed) && anonymous_bytes().unwrap_or(0) + expected_bytes >= MEMORY_BYTES_MIN {
         allow();
     }
-}
-
-fn memory_bytes() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages = |field| text.split(' ').nth(field)?.parse::<u64>().ok();
-    let resident = pages(1)?;
-    let of_files = pages(2)?;
-    Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
 /// Returns whether the setting has changed.

@@ -6,6 +6,7 @@
 //!
 //! - `start`: recovery from the data directory, ports, shutdown.
 //! - `member`: the member behind its locks, its background threads, and its connection to the other members.
+//! - `memory`: the budget for which calls wait.
 //! - `front`: connection threads, the gRPC services on them, and the plain HTTP pages.
 //!
 //! Nothing here decides what the cluster stores: `store` does. Input from outside must never cause a panic here.
@@ -29,6 +30,7 @@ mod index_workers;
 mod limits;
 #[doc(hidden)]
 pub mod member;
+mod memory;
 #[doc(hidden)]
 pub mod service_manager;
 pub mod start;

@@ -41,13 +41,33 @@ pub const LARGE_MESSAGE_TIME_MAX: Duration = Duration::from_secs(60);
 /// are limited by the number of calls.
 pub const COUNTED_REQUEST_BYTES_MIN: usize = 1024;
 
-/// How often a long reply on a full connection checks whether it may make its next slice.
-pub const SLICE_PAUSE: Duration = Duration::from_millis(20);
+/// A connection may hold this much of the memory budget, and of the log, without waiting for its turn.
+pub const SMALL_HOLDING_BYTES: usize = 16 * 1024;
+
+/// The memory of a call that waits, without its request: its task and its HTTP/2 stream.
+pub const WAITING_CALL_BYTES: usize = 4 * 1024;
+
+/// The memory of an idle client connection with a watch stream, and of a watcher with a short key.
+pub const CONNECTION_BYTES: u64 = 48 * 1024;
+pub const WATCHER_BYTES: u64 = 400;
+
+/// Client connections that are accepted however short memory is.
+pub const CONNECTIONS_MIN: u64 = 512;
+
+/// While calls wait for memory, a connection that holds some is closed if its client hardly sends or reads for this long.
+pub const STALL_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Writes of a member's clients that may be proposed and not yet applied. Further ones wait in turns, where a quiet
+/// client can pass them.
+pub const LOGGED_WRITE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// How often the memory budget is compared with the memory of the process, and the space with its limits.
+pub const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Size of the slices in which a range reply is read from the backend, on another thread.
 pub const BACKEND_SLICE_BYTES: usize = 1024 * 1024;
 
-/// A range reply whose length is not known in advance is collected up to this size, or until its connection is full.
+/// A range reply whose length is not known in advance is collected up to this size, or while there is room.
 /// Its rest is walked twice: first to learn its length, and then while it is sent.
 pub const COLLECTED_RANGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -70,10 +90,7 @@ pub const TRACED_REQUEST_BYTES_MAX: usize = 1024;
 /// Added to `--max-request-bytes` for the largest gRPC message accepted, as in etcd.
 pub const GRPC_OVERHEAD_BYTES: u64 = 512 * 1024;
 
-/// HTTP/2 flow-control window of one stream, for request bodies.
-pub const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
-
-/// HTTP/2 flow-control window of one connection, for request bodies.
+/// HTTP/2 flow-control window of one connection, for request bodies that do not wait for memory.
 pub const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
 /// Threads per connection thread that read values from the backend for requests whose values are not in memory.

@@ -4,6 +4,7 @@
 //! - [`core`] proposes requests, writes the log, applies entries and delivers replies.
 //! - [`background`] runs the [`commits`] to the backend, and takes snapshots. [`compaction`] and [`defragmentation`]
 //!   free space. [`quota_alarm`], `quota_recheck` and [`quota_recovery`] handle the NOSPACE alarm.
+//! - [`memory_watch`] measures the memory, and [`reclaim`] makes room before it or the quota runs out.
 //! - `values` loads the current values into memory.
 //! - [`database_copies`] streams the database. `growth` ends a slow reader before it fills the disk.
 //! - [`housekeeping`] publishes the member, and runs periodic checks, most of them only on the leader.
@@ -54,6 +55,7 @@ pub mod leases;
 pub mod lost_files;
 pub mod mailbox;
 pub mod membership_changes;
+pub mod memory_watch;
 pub mod misplaced_data;
 pub mod outgoing;
 pub mod outlook;
@@ -64,6 +66,7 @@ pub mod peer_bridge;
 pub mod quota_alarm;
 mod quota_recheck;
 pub mod quota_recovery;
+pub mod reclaim;
 pub mod repair;
 pub mod replay_check;
 pub mod reports;

@@ -209,6 +209,9 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
     core.metrics.last_repair_time_seconds.set(repair_files.last_began());
     core.backend.record_size(opened.backend.generation().sizes());
     core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
+    if config.store.auto_reclaim {
+        core.machine().writer().leave_quota_to_caller();
+    }
 
     // Prepare the archive before the first entry is applied, so that the archiver misses no change.
     if opened.is_forced {
@@ -287,6 +290,7 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
     running.start_history(opened.history)?;
     running.start_compactions(config, &opened.backend)?;
     running.start_archive()?;
+    running.watch_memory()?;
     values::load_in_background(&core.reader, &core.lifecycle);
 
     // Hand the ports, with the connections that have waited, to the connection threads. These serve the metrics ports

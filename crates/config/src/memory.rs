@@ -4,12 +4,74 @@
 
 use std::path::{Path, PathBuf};
 
+use kvorum_replica::limits::DATABASE_BACKLOG_BYTES_MAX;
 use rustix::process::{Resource, getrlimit};
 
 use crate::limits::{
     DEFAULT_VALUE_BUDGET_BYTES_MAX, LOG_MEMORY_DIVISOR, LOG_SEGMENTS_PER_SNAPSHOT_MAX, ProposalLimits,
     RESERVED_MEMORY_BYTES, VALUE_MEMORY_DIVISOR,
 };
+
+const KIB: u64 = 1024;
+const MIB: u64 = 1024 * KIB;
+
+/// How a member divides its memory. `docs/memory.md` has examples.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryPlan {
+    pub limit: u64,
+}
+
+impl MemoryPlan {
+    pub fn of_this_process() -> Self {
+        Self { limit: limit_bytes() }
+    }
+
+    /// What no client can take: the program, raft's log, writes on their way into the database, and a restart.
+    pub fn reserve(self) -> u64 {
+        (48 * MIB + self.limit / 8).min(self.limit / 2)
+    }
+
+    /// What calls may hold beside `resident` bytes of keys, values, connections and watches.
+    pub fn calls(self, resident: u64) -> u64 {
+        (self.limit - self.reserve()).saturating_sub(resident).max(self.calls_min())
+    }
+
+    /// What is left for calls beside a full index.
+    pub fn calls_min(self) -> u64 {
+        self.limit / 16
+    }
+
+    /// The size of the index at which writes are refused.
+    pub fn index_max(self) -> u64 {
+        self.limit - self.reserve() - self.calls_min()
+    }
+
+    /// What cached values may take beside `resident` bytes of keys, connections and watches. The result changes in
+    /// steps, because each reduction walks the index.
+    pub fn values(self, resident: u64) -> u64 {
+        let left = self.index_max().saturating_sub(resident + self.calls_min());
+        left - left % (self.limit / 64).max(1)
+    }
+
+    /// The writes that may be in the log but not applied, and again those that may be applied but not committed.
+    pub fn write_stage(self) -> usize {
+        (self.limit / 32).clamp(2 * MIB, DATABASE_BACKLOG_BYTES_MAX as u64) as usize
+    }
+
+    /// HTTP/2's window of a stream: how much of a request its client sends before the member has granted memory for it.
+    pub fn stream_window(self) -> u32 {
+        (self.limit / 4096).clamp(64 * KIB, MIB) as u32
+    }
+}
+
+/// The process's memory without mapped files, which the system cannot take back; `None` if that is unknown.
+pub fn anonymous_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let pages = |field| text.split(' ').nth(field)?.parse::<u64>().ok();
+    let resident = pages(1)?;
+    let of_files = pages(2)?;
+    Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
+}
 
 /// The default of `--value-budget-bytes`.
 pub fn default_value_budget_bytes() -> u64 {
@@ -25,11 +87,6 @@ pub fn log_bytes_max(segment_bytes: u64) -> u64 {
 pub fn unread_event_bytes_max(threads: usize) -> usize {
     const BYTES_MIN: usize = 8 << 20;
     (share_of_limit(1, 8) / threads).max(BYTES_MIN)
-}
-
-/// The memory for the unread replies, unanswered requests and sorts of all connections together.
-pub fn buffered_bytes_max() -> usize {
-    share_of_limit(2, 5)
 }
 
 /// The total size of the raft proposals that may wait for the disk or for a majority. The share is small, because each
@@ -126,7 +183,18 @@ mod tests {
     use super::*;
     use kvorum_testkit::Folder;
 
-    const MIB: u64 = 1 << 20;
+    #[test]
+    fn the_plan_is_that_of_the_manual() {
+        let plans = [256, 512, 1024, 4096].map(|limit| MemoryPlan { limit: limit * MIB });
+        assert_eq!(plans.map(|plan| plan.reserve() / MIB), [80, 112, 176, 560]);
+        assert_eq!(plans.map(|plan| plan.index_max() / MIB), [160, 368, 784, 3280]);
+        for plan in plans {
+            for index in (0..=plan.index_max()).step_by(MIB as usize) {
+                let resident = index + plan.values(index);
+                assert_eq!(plan.reserve() + resident + plan.calls(resident), plan.limit);
+            }
+        }
+    }
 
     #[test]
     fn the_value_budget_follows_the_memory() {

@@ -335,6 +335,7 @@ impl Config {
                     false => crate::memory::default_value_budget_bytes(),
                 },
                 auto_compaction: AutoCompaction::Off,
+                auto_reclaim: values.get(&flags::AUTO_RECLAIM),
                 compaction_batch_limit: count(values.get(&flags::COMPACTION_BATCH_LIMIT), 1000, 1000),
                 compaction_sleep_interval: delay(values.get(&flags::COMPACTION_SLEEP_INTERVAL), milliseconds(10)),
                 backend_batch_interval: delay(

@@ -139,6 +139,8 @@ pub struct StoreConfig {
     /// Memory for current values; others are read from the backend. 0 keeps none in memory.
     pub value_budget_bytes: u64,
     pub auto_compaction: AutoCompaction,
+    /// Whether the member compacts and defragments by itself when it runs short of space or memory.
+    pub auto_reclaim: bool,
     pub compaction_batch_limit: u64,
     pub compaction_sleep_interval: Duration,
     pub backend_batch_interval: Duration,

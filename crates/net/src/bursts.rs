@@ -74,6 +74,11 @@ impl Bodies {
         Body(Source::Compacted(backlog))
     }
 
+    /// Lets the reader of a body pause after all.
+    pub fn adopt(&self, body: Body) -> Body {
+        if let Source::Direct(stream) = body.0 { self.add(stream) } else { body }
+    }
+
     /// Copies unread frames out of h2, where each takes some hundred bytes and keeps its whole read buffer alive.
     pub fn compact(&self) {
         self.0.lock().retain(|body| body.upgrade().inspect(|backlog| backlog.lock().compact()).is_some());

@@ -170,6 +170,12 @@ impl MessageFrames {
         self.unframer.waiting_bytes()
     }
 
+    /// The length of the next message, once its head has arrived.
+    #[inline]
+    pub fn announced_bytes(&self) -> Option<usize> {
+        self.unframer.head().map(|(_, length)| length)
+    }
+
     /// Drops the bytes of an incomplete message and frees their memory.
     pub fn clear(&mut self) {
         self.unframer = Unframer::default();

@@ -113,6 +113,11 @@ impl Reader {
         RangeCursor::begin(&self.shared, request)
     }
 
+    /// Begins a range again that [`Self::range`] has accepted, as a reply that need never be in memory as a whole.
+    pub fn pending_range(&self, request: RangeRequest) -> PendingReply {
+        PendingReply::of_request(&self.shared, request)
+    }
+
     /// One page of the keys and folders directly below a prefix, at the current revision. A folder stands for all keys
     /// that continue with a further separator.
     pub fn list_folder(&self, query: FolderQuery<'_>) -> Folder {

@@ -246,6 +246,18 @@ metrics! {
     overload_refusals_total: Counter = "kvorum_overload_refusals_total" as counter;
     /// Calls refused because the request or its reply was too large.
     size_refusals_total: Counter = "kvorum_size_refusals_total" as counter;
+    /// Memory that the member may use, in bytes.
+    memory_limit_bytes: Gauge = "kvorum_memory_limit_bytes" as gauge;
+    /// Estimated memory of keys, their revisions and leases, in bytes.
+    memory_index_bytes: Gauge = "kvorum_memory_index_bytes" as gauge;
+    /// Memory of the index at which writes are refused, in bytes.
+    memory_index_limit_bytes: Gauge = "kvorum_memory_index_limit_bytes" as gauge;
+    /// Memory of cached values, in bytes.
+    memory_values_bytes: Gauge = "kvorum_memory_values_bytes" as gauge;
+    /// Memory of unanswered requests and unread replies, in bytes.
+    memory_calls_bytes: Gauge = "kvorum_memory_calls_bytes" as gauge;
+    /// Calls that wait for memory, or for room in the log.
+    memory_waiting_calls: Gauge = "kvorum_memory_waiting_calls" as gauge;
     /// Size of the database file, in bytes.
     db_file_size_bytes: Gauge = "kvorum_db_file_size_bytes" as gauge;
     /// Whether the audit file cannot be written.

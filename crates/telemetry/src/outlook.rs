@@ -29,7 +29,6 @@ mod tests;
 mod trend;
 
 use std::cell::RefCell;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvorum_api::kvorumpb::incident::Kind;
@@ -55,6 +54,7 @@ pub struct Measured {
 }
 
 /// The latest outlook of a member. Reading it waits for no disk.
+#[derive(Default)]
 pub struct OutlookRecords {
     pub measured: Mutex<Measured>,
     pub incidents: Mutex<Incidents>,
@@ -65,25 +65,9 @@ pub struct OutlookRecords {
     pauses: Mutex<pauses::Pauses>,
     /// The length and the end of the longest sync that has not been judged.
     long_sync: Mutex<Option<(Duration, i64)>>,
-    /// Bytes of unread replies and incomplete requests, by connection thread.
-    buffered: Vec<AtomicU64>,
 }
 
 impl OutlookRecords {
-    pub fn new(threads: usize) -> Self {
-        let buffered = (0..threads).map(|_| AtomicU64::default()).collect();
-        Self {
-            measured: Mutex::default(),
-            incidents: Mutex::default(),
-            others: Mutex::default(),
-            revision_times: Mutex::default(),
-            largest_prefixes: Mutex::default(),
-            pauses: Mutex::default(),
-            long_sync: Mutex::default(),
-            buffered,
-        }
-    }
-
     /// `now` is in milliseconds since 1970.
     pub fn report(&self, now: i64) -> Outlook {
         let Measured { reserves, unchecked } = self.measured.lock().clone();
@@ -171,18 +155,6 @@ impl OutlookRecords {
         let slow = slowest.filter(|(took, _)| *took > limit);
         let detail = slow.map(|(took, name)| format!("a round trip to {name} took {}", units::time(took)));
         self.incidents.lock().observe(Kind::SlowNetwork, now, detail.as_deref().map(|detail| (now, detail)));
-    }
-
-    pub fn record_buffered(&self, thread: usize, bytes: usize) {
-        self.buffered[thread].store(bytes as u64, Ordering::Relaxed);
-    }
-
-    pub fn all_buffered(&self) -> u64 {
-        self.buffered.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
-    }
-
-    pub fn most_buffered(&self) -> u64 {
-        self.buffered.iter().map(|bytes| bytes.load(Ordering::Relaxed)).max().unwrap_or(0)
     }
 }
 

@@ -16,10 +16,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::front::transport::{Port, PortContent};
 use crate::front::turning_away::wait_for_first_bytes;
-use crate::limits::{CONNECTION_STANDSTILL, DIAGNOSIS_CONNECTIONS_MAX, WAITING_CONNECTIONS_MAX};
+use crate::limits::{CONNECTION_STANDSTILL, DIAGNOSIS_CONNECTIONS_MAX, MEMORY_CHECK_INTERVAL, WAITING_CONNECTIONS_MAX};
 use crate::member::core::Core;
 use crate::member::core::lifecycle::Lifecycle;
 use crate::member::core::outages::Refusal;
+use crate::memory::Budget;
 
 pub type Listeners = Vec<OpenPort>;
 
@@ -40,7 +41,8 @@ pub fn start(
     threads: &[mpsc::UnboundedSender<AcceptedConnection>],
     connections_max: usize,
 ) {
-    let permits = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
+    let permits_max = connections_max.min(Semaphore::MAX_PERMITS);
+    let permits = Arc::new(Semaphore::new(permits_max));
     let diagnosis_permits = Arc::new(Semaphore::new(DIAGNOSIS_CONNECTIONS_MAX));
     for OpenPort { port, listener, accepted } in listeners {
         let listener = match listener.into_acceptor() {
@@ -55,6 +57,8 @@ pub fn start(
             threads: threads.to_vec(),
             next_thread: 0.into(),
             permits: Arc::clone(&permits),
+            permits_max,
+            budget: Arc::clone(&core.budget),
             diagnosis_permits: Arc::clone(&diagnosis_permits),
             failures: RepeatLimit::per_minute(1),
         };
@@ -74,6 +78,8 @@ struct Entrance {
     threads: Vec<mpsc::UnboundedSender<AcceptedConnection>>,
     next_thread: std::cell::Cell<usize>,
     permits: Arc<Semaphore>,
+    permits_max: usize,
+    budget: Arc<Budget>,
     diagnosis_permits: Arc<Semaphore>,
     failures: RepeatLimit,
 }
@@ -83,19 +89,19 @@ impl Entrance {
         let full = RepeatLimit::per_minute(1);
         let mut waiting = Waiting::new();
         loop {
-            if self.permits.available_permits() == 0 {
+            if self.permits.available_permits() == 0 || !self.has_memory() {
                 full.report(|repeated| {
                     tracing::warn!(
                         for_why = false,
                         repeated,
                         "client connection limit reached; new connections wait until others close. The limit follows \
-                         from the process's limit of open files (ulimit -n)"
+                         from the process's limit of open files (ulimit -n), and from its memory"
                     );
                 });
             }
             let permit = tokio::select! {
                 biased;
-                permit = Arc::clone(&self.permits).acquire_owned() => permit.expect("it is never closed"),
+                permit = self.permit() => permit,
                 () = self.accept_beyond_limit(&mut waiting) => continue,
             };
             if let Some(oldest) = waiting.pop_front() {
@@ -110,6 +116,17 @@ impl Entrance {
                 tokio::task::spawn_local(Rc::clone(&self).hold(stream, async { Some(permit) }));
             }
         }
+    }
+
+    fn has_memory(&self) -> bool {
+        ((self.permits_max - self.permits.available_permits()) as u64) < self.budget.connections_max()
+    }
+
+    async fn permit(&self) -> OwnedSemaphorePermit {
+        while !self.has_memory() {
+            tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+        }
+        Arc::clone(&self.permits).acquire_owned().await.expect("it is never closed")
     }
 
     fn is_open(&self) -> bool {

@@ -29,14 +29,13 @@ use crate::front::http::context::{HttpContext, count_failure};
 use crate::front::http::{http1, http2};
 use crate::front::services::watch::WatchStreams;
 use crate::front::transport::{
-    Account, Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns, MessageReader,
-    Payload, Port, PortContent, Responder, Status, deadline_reached, gather,
+    Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns, MessageReader, Payload,
+    Port, PortContent, Responder, Status, deadline_reached, gather,
 };
 use crate::front::turning_away::{self, is_diagnosis};
-use crate::limits::{
-    CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, GO_AWAY_MILLISECONDS, REQUEST_END_SECONDS_MAX, STREAM_WINDOW_BYTES,
-};
+use crate::limits::{CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, GO_AWAY_MILLISECONDS, REQUEST_END_SECONDS_MAX};
 use crate::member::core::outages::Refusal;
+use crate::memory::Account;
 
 /// Requests accepted from one connection before other tasks of the thread run.
 const ACCEPTS_PER_TURN_MAX: usize = 512;
@@ -49,7 +48,7 @@ struct ConnectionContext {
     watches: WatchStreams,
     /// Whether the connection is served even while the member looks dead.
     outlasts_outage: bool,
-    /// Whether the client has asked for a snapshot. That may save the last copy of the data, so an outage lets it end.
+    /// Whether the client has asked for a snapshot. That may save the last copy of the data, so it outlasts an outage.
     has_snapshot: Cell<bool>,
 }
 
@@ -131,7 +130,7 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let limits_pings = !info.is_secure || info.serves == PortContent::Calls;
     let (socket, flusher) = gather(ClientSocket::new(stream, limits_pings.then_some(config.keepalive.gap_min)));
     let handshake = bursts::server_builder()
-        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_window_size(http.account.stream_window)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(config.concurrent_streams_max.min(CONNECTION_STREAMS_MAX))
         .handshake::<_, Payload>(socket);
@@ -161,6 +160,7 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let mut settings_due = Some(Box::pin(tokio::time::sleep(config.limits.preface_time)));
     let (bodies, inflating, watches, has_snapshot) = Default::default();
     let mut connection_context = ConnectionContext { http, bodies, inflating, watches, outlasts_outage, has_snapshot };
+    let mut window = CONNECTION_WINDOW_BYTES;
     let end = poll_fn(|context| {
         if !stopping && shutdown.as_mut().poll(context).is_ready() {
             stopping = true;
@@ -179,6 +179,11 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
         }
         if keepalive.poll_unresponsive(context, || flusher.last_read()).is_ready() {
             return Poll::Ready(CloseReason::Closed);
+        }
+        // Requests that wait for memory must not take the window of those that have it.
+        let wanted = CONNECTION_WINDOW_BYTES + connection_context.http.account.paused_window(context).min(1 << 30);
+        if std::mem::replace(&mut window, wanted) != wanted {
+            connection.set_target_window_size(wanted);
         }
         let ended = accept(&connection_context, &mut connection, &flusher, context);
         connection_context.watches.poll(context);
@@ -320,9 +325,12 @@ fn begin_call(
         }
         Poll::Pending => {
             let dispatcher = Rc::clone(dispatcher);
+            let mut messages = messages.pausable(bodies);
             tokio::task::spawn_local(async move {
                 let message = tokio::select! {
-                    message = poll_fn(|context| messages.poll_message(context)) => message,
+                    message = respond.unless_canceled(poll_fn(|context| messages.poll_message(context))) => {
+                        message.unwrap_or_else(|| Some(Err(Status::new(Code::Canceled, "context canceled"))))
+                    }
                     () = deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
                 };
                 // As in etcd, the time until a request has arrived does not count: any client could otherwise fill the

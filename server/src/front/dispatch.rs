@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use http::HeaderMap;
 use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_auth::Identity;
@@ -29,6 +30,7 @@ use crate::front::transport::{Call, MessageReader, Responder, Status, add_wait, 
 use crate::front::turning_away::{is_diagnosis, refusal_during_outage, tells_state};
 use crate::member::hashes::HashLimiter;
 use crate::member::task_waits;
+use crate::memory::{Account, Purpose};
 
 type M = GrpcMethod;
 
@@ -57,7 +59,10 @@ impl Dispatcher {
             }
             Some(Ok(message)) => {
                 respond.add_to_record(|record| record.record_request(&message));
-                respond.count_request(message.len());
+                // A large write keeps its grant. Other calls may wait for as long as they like, as those for a lock do.
+                let has_grant = message.len() > respond.account().stream_window as usize;
+                let keeps_grant = has_grant && matches!(call.method, M::Put | M::Txn);
+                respond.count_request(if keeps_grant { Purpose::Served } else { Purpose::Call }, message.len());
                 self.context.core.metrics.client_received_bytes_total.add(message.len() as u64);
                 self.authorize(call, message, respond);
             }
@@ -102,7 +107,7 @@ impl Dispatcher {
     }
 
     /// Checks who is calling, then dispatches the call.
-    fn identify(self: &Rc<Self>, call: Call, message: Bytes, respond: Responder) {
+    fn identify(self: &Rc<Self>, call: Call, message: Bytes, mut respond: Responder) {
         if !self.context.callers.is_checked(&call.credentials) || matrix::row(call.method).0 == RequiredIdentity::Open {
             return self.dispatch(call, message, respond);
         }
@@ -110,13 +115,17 @@ impl Dispatcher {
             return self.admit(call, identity, Duration::ZERO, message, respond);
         }
         let this = Rc::clone(self);
-        tokio::task::spawn_local(async move {
+        spawn_counted(&Rc::clone(respond.account()), async move {
             let began = Instant::now();
+            let CallContext { callers, replies, .. } = &*this.context;
             let identity = match is_diagnosis(call.method) {
-                true => this.context.callers.identify_for_diagnosis(&call.credentials).await,
-                false => this.context.callers.identify(&call.credentials).await,
+                true => respond.unless_canceled(callers.identify_for_diagnosis(&call.credentials)).await,
+                false => respond.unless_canceled(callers.identify(&call.credentials)).await,
             };
-            this.admit(call, identity, began.elapsed(), message, respond);
+            match identity {
+                Some(identity) => this.admit(call, identity, began.elapsed(), message, respond),
+                None => replies.fail(call.method, respond, Status::new(Code::Canceled, "context canceled")),
+            }
         });
     }
 
@@ -170,37 +179,40 @@ impl Dispatcher {
     ) {
         let requester = self.context.core.audit.as_ref().and_then(|_| respond.requester());
         let this = Rc::clone(self);
-        tokio::task::spawn_local(Requester::work_for(requester, async move {
-            let work = async {
-                tokio::select! {
-                    result = answer(&this, &call) => result,
-                    () = deadline_reached(call.deadline) => Err(late_status()),
-                }
-            };
-            // Long reads and logins end when their client leaves. Other calls may have to complete a change.
-            let work = task_waits::observe(work);
-            let observed = match call.method {
-                M::Hash | M::HashKv | M::LeaseTimeToLive | M::Authenticate => respond.unless_canceled(work).await,
-                _ => Some(work.await),
-            };
-            let Some((result, waits)) = observed else {
-                return this.context.replies.fail(
-                    call.method,
-                    respond,
-                    Status::new(Code::Canceled, "context canceled"),
-                );
-            };
-            respond.add_to_record(|record| record.record_task(waits));
+        spawn_counted(
+            &Rc::clone(respond.account()),
+            Requester::work_for(requester, async move {
+                let work = async {
+                    tokio::select! {
+                        result = answer(&this, &call) => result,
+                        () = deadline_reached(call.deadline) => Err(late_status()),
+                    }
+                };
+                // Long reads and logins end when their client leaves. Other calls may have to complete a change.
+                let work = task_waits::observe(work);
+                let observed = match call.method {
+                    M::Hash | M::HashKv | M::LeaseTimeToLive | M::Authenticate => respond.unless_canceled(work).await,
+                    _ => Some(work.await),
+                };
+                let Some((result, waits)) = observed else {
+                    return this.context.replies.fail(
+                        call.method,
+                        respond,
+                        Status::new(Code::Canceled, "context canceled"),
+                    );
+                };
+                respond.add_to_record(|record| record.record_task(waits));
 
-            match result {
-                // A list of leases or of a lease's keys can have any length. Many such calls may have been accepted at
-                // once, so check the connection's limit of unread replies again.
-                Ok(frame) if matches!(call.method, M::LeaseTimeToLive | M::LeaseLeases) => {
-                    this.context.replies.finish_pieces(call.method, respond, vec![frame]);
+                match result {
+                    // A list of leases or of a lease's keys can have any length. Many such calls may have been accepted at
+                    // once, so check the connection's limit of unread replies again.
+                    Ok(frame) if matches!(call.method, M::LeaseTimeToLive | M::LeaseLeases) => {
+                        this.context.replies.finish_pieces(call.method, respond, vec![frame]);
+                    }
+                    result => this.context.replies.finish(call.method, respond, result),
                 }
-                result => this.context.replies.finish(call.method, respond, result),
-            }
-        }));
+            }),
+        );
     }
 
     /// Serves a call of the Lock or Election service in a new task. Not inlined, for the reason given at
@@ -348,6 +360,12 @@ impl Dispatcher {
             }
         }
     }
+}
+
+/// Starts the task of a call that may wait in a queue without a limit, and counts its memory for the connection.
+fn spawn_counted(account: &Rc<Account>, task: impl Future<Output = ()> + 'static) {
+    let held = account.charge(Purpose::Call, size_of_val(&task));
+    tokio::task::spawn_local(task.map(|()| drop(held)));
 }
 
 /// The status of a method that arrives as a unary call although it is routed as a stream, or the reverse.

@@ -27,7 +27,7 @@ use crate::member::core::Core;
 pub use callers::Callers;
 pub use flush_signal::FlushSignal;
 pub use leader_wait::LeaderCheck;
-pub use proposals::{Proposals, raise_no_space};
+pub use proposals::{Proposals, wait_for_room};
 pub use reader_pool::{on_reader_pool, read_status, timed_read};
 pub use reads::{Reads, linearize};
 pub use replies::{Replies, StreamedCall};

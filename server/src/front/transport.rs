@@ -5,15 +5,14 @@
 //! - [`grpc`] reads the messages of a [`call`] and sends its responses: over HTTP/2, or over a [`reply_channel`] if the
 //!   member calls its own services. [`call_record`] and [`stream_meter`] collect what the log and the metrics learn of
 //!   it.
-//! - [`socket`] gathers writes into few system calls. [`payload`] and [`buffered_bytes`] limit how much memory a slow
-//!   client can use, [`inflate_turns`] how much time its compressed requests take.
+//! - [`socket`] gathers writes into few system calls. [`payload`] and [`incomplete_message`] count the memory of
+//!   a slow client, and [`inflate_turns`] limits how much time its compressed requests take.
 
 mod browser_access;
-mod buffer_totals;
-mod buffered_bytes;
 mod call;
 mod call_record;
 mod grpc;
+mod incomplete_message;
 mod inflate_turns;
 mod payload;
 mod port;
@@ -22,14 +21,13 @@ mod socket;
 mod stream_meter;
 
 pub use browser_access::{Access, Admission, NOT_LISTED, NOT_LOGGED_IN, allow_origin};
-pub use buffer_totals::{MemberTotal, ThreadTotal};
-pub use buffered_bytes::{Account, Charge, IncompleteMessage, Slice};
 pub use call::{Call, deadline_reached};
 pub use call_record::{CallRecord, add_wait};
 pub use grpc::{
     HEAD_BYTES, MESSAGE_BYTES_MAX, MessageReader, Messages, Responder, Status, StreamResponder, begin_frame, decode,
     decode_streamed, finish_frame, finish_head, frame_of, frame_of_reply, malformed,
 };
+pub use incomplete_message::IncompleteMessage;
 pub use inflate_turns::InflateTurns;
 pub use payload::Payload;
 pub use port::{ConnectionConfig, ConnectionInfo, Port, PortContent};

@@ -23,7 +23,7 @@ use crate::member::hashes::HashLimiter;
 use crate::member::mailbox::{Mailbox, Reply};
 
 /// How often the thread looks for calls whose deadline has passed.
-const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+pub const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the tasks of the connection thread with this number. Returns what its connections pass their calls to.
 pub fn start(core: &Arc<Core>, resources: Arc<Resources>, worker: usize, watch: WatchConfig) -> Rc<Dispatcher> {
@@ -50,7 +50,7 @@ pub fn start(core: &Arc<Core>, resources: Arc<Resources>, worker: usize, watch: 
 }
 
 /// Starts a task that the thread needs. If it panics, the member stops.
-fn spawn(core: &Arc<Core>, task: impl Future<Output = ()> + 'static) {
+pub fn spawn(core: &Arc<Core>, task: impl Future<Output = ()> + 'static) {
     let core = Arc::clone(core);
     tokio::task::spawn_local(async move {
         let _guard = core.guard();

@@ -1,6 +1,7 @@
 //! Starts the connection threads, which serve the accepted connections.
 
 use std::io;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -13,11 +14,11 @@ use tokio::task::LocalSet;
 
 use crate::front::accepting::{self, AcceptedConnection, Listeners};
 use crate::front::resources::Resources;
-use crate::front::transport::{Account, ConnectionConfig, MemberTotal, PortContent, ThreadTotal};
+use crate::front::transport::{ConnectionConfig, PortContent};
 use crate::front::{connection, worker};
 use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
 use crate::member::core::Core;
-use crate::member::outlook::MEASURING_INTERVAL;
+use crate::memory::Accounts;
 
 /// Configuration of the connection threads.
 #[derive(Clone)]
@@ -26,7 +27,6 @@ pub struct WorkerOptions {
     pub watch: WatchConfig,
     /// Client connections that may be open at once, over all threads.
     pub connections_max: usize,
-    pub account: Arc<MemberTotal>,
 }
 
 /// Starts all connection threads. The first one accepts connections for all.
@@ -77,8 +77,9 @@ async fn run(
     options: WorkerOptions,
 ) {
     let dispatcher = worker::start(&core, resources, index, options.watch);
-    let buffered_by_thread = ThreadTotal::new(&options.account);
-    tokio::task::spawn_local(report_buffered(Arc::clone(&core), index, Rc::clone(&buffered_by_thread)));
+    let accounts = Accounts::new(&core.budget, index, options.connection.limits.held);
+    worker::spawn(&core, Rc::clone(&accounts).serve());
+    worker::spawn(&core, report_memory(Rc::clone(&accounts)));
     let config = Rc::new(options.connection);
     let mut stop = core.lifecycle.watch_stop();
     let mut connections = tokio::task::JoinSet::new();
@@ -90,15 +91,17 @@ async fn run(
         };
         // A socket that cannot be registered is closed, so the client notices.
         if let Ok(stream) = tokio::net::TcpStream::from_std(stream) {
-            let account = Account::new(&buffered_by_thread, config.limits.held);
             let is_brief = port.serves == PortContent::Diagnosis;
-            let client = kvorum_net::listener::remote_address(&stream).ok().map(|address| address.ip());
-            let serving = connection::serve(Rc::clone(&dispatcher), Rc::clone(&config), account, stream, port);
+            let client = kvorum_net::listener::remote_address(&stream).ok();
+            let account = accounts.open(client);
+            let serving =
+                connection::serve(Rc::clone(&dispatcher), Rc::clone(&config), Rc::clone(&account), stream, port);
             let core = Arc::clone(&core);
             connections.spawn_local(async move {
-                let _open = core.records.activity.open_connection(client);
+                let _open = core.records.activity.open_connection(client.map(|client| client.ip()));
                 tokio::select! {
                     () = serving => {}
+                    held_bytes = account.until_stalled() => warn_of_stall(client, held_bytes),
                     () = async { tokio::time::sleep(DIAGNOSIS_CONNECTION_TIME_MAX).await }, if is_brief => {}
                 }
                 drop(permit);
@@ -110,10 +113,18 @@ async fn run(
     drop(tokio::time::timeout(Duration::from_millis(STOP_GRACE_MILLISECONDS), finish).await);
 }
 
-/// Tells the member's outlook how many bytes the connections of a thread hold.
-async fn report_buffered(core: Arc<Core>, thread: usize, total: Rc<ThreadTotal>) {
+async fn report_memory(accounts: Rc<Accounts>) {
     loop {
-        tokio::time::sleep(MEASURING_INTERVAL).await;
-        core.records.outlook.record_buffered(thread, total.bytes());
+        tokio::time::sleep(worker::SWEEP_INTERVAL).await;
+        accounts.report();
     }
+}
+
+fn warn_of_stall(client: Option<SocketAddr>, held_bytes: usize) {
+    tracing::warn!(
+        for_why = false,
+        client = client.map(tracing::field::display),
+        held_bytes,
+        "closed a connection whose client had stopped reading or sending, because other calls wait for its memory"
+    );
 }

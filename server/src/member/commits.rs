@@ -55,6 +55,7 @@ pub fn commit_applied(core: &Core, backend: &LmdbBackend) -> Result<FinishedComm
         core.backend.record_size(sizes);
         core.machine().writer().set_backend_size(sizes.in_use_bytes);
     }
+    core.budget.record_store(core.reader.resident());
     core.backend.record_commit();
 
     Ok(FinishedCommit { committed, members, is_empty, is_forced })

@@ -51,8 +51,10 @@ use crate::member::own_files::OwnFiles;
 use crate::member::quota_alarm::{self, QuotaAlarm};
 use crate::member::task_waits;
 use crate::member::unreachable::unreachable_members;
+use crate::memory::Budget;
 use kvorum_auth::{Authenticator, Identity};
 use kvorum_base::ids::to_hex;
+use kvorum_config::memory::MemoryPlan;
 use kvorum_peer::PeerRelease;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_telemetry::activity::Activity;
@@ -159,6 +161,7 @@ pub struct Core {
     pub audit: Option<Audit>,
     pub archive: Option<ArchiveTap>,
     pub quota_alarm: Arc<QuotaAlarm>,
+    pub(crate) budget: Arc<Budget>,
     pub locks: Locks,
     /// The state that raft and the state machine share, such as lease timers and waiting proposals. Using it needs
     /// neither raft's lock nor the machine's.
@@ -255,6 +258,8 @@ impl Core {
         let quota_alarm = Arc::new(QuotaAlarm::from_opened(&reader.alarms(), config.member_id));
         let batch_limit = usize::try_from(config.store.backend_batch_limit).unwrap_or(usize::MAX).max(1);
         let schedule = CommitSchedule::new(config.store.backend_batch_interval, batch_limit);
+        let backend = BackendProgress::new(schedule, raft.database_backlog_bytes_max());
+        let budget = Arc::new(Budget::new(MemoryPlan::of_this_process(), reader.resident(), workers));
         Self {
             config,
             reader,
@@ -265,6 +270,7 @@ impl Core {
             audit,
             archive,
             quota_alarm,
+            budget,
             locks: Locks {
                 log: Ranked::new(Rank::Log, wal),
                 commits: Ranked::new(Rank::Commits, ()),
@@ -283,13 +289,13 @@ impl Core {
                 apply_wanted: Signal::default(),
             },
             status: RaftStatus::default(),
-            backend: BackendProgress::new(schedule),
+            backend,
             files: OwnFiles::default(),
             records: Records {
                 activity: Activity::new(workers),
                 timeline: Timeline::default(),
                 readings: Readings::begin(),
-                outlook: Arc::new(OutlookRecords::new(workers)),
+                outlook: Arc::new(OutlookRecords::default()),
                 tasks: Tasks::default(),
                 turns: Arc::new(LivenessCounters::new(workers)),
             },
@@ -417,11 +423,22 @@ impl Core {
         self.files.are_lost().then(|| text.to_owned())
     }
 
-    /// Whether `cost` more bytes fit below the quota, judging by the bytes in use. A request without cost always fits,
-    /// since deletes are the way out of a full store.
+    /// Whether `cost` more bytes fit below the quota, judging by the bytes in use, and the index may grow. A request
+    /// without cost always fits, since deletes are the way out of a full store.
     pub fn has_room(&self, cost: u64) -> bool {
         let fits = |quota| self.backend.in_use_bytes().saturating_add(cost) < quota;
-        cost == 0 || self.config.store.quota_backend_bytes.is_none_or(fits)
+        cost == 0 || (self.config.store.quota_backend_bytes.is_none_or(fits) && !self.is_index_full())
+    }
+
+    /// Whether the index has used up its memory.
+    ///
+    /// A compaction keeps the deletions of its own revision, and no later compaction is possible before the next write.
+    /// So deleted keys that linger for this reason do not keep that write out.
+    pub fn is_index_full(&self) -> bool {
+        let bytes_max = self.budget.plan().index_max();
+        let is_all_compacted = || self.reader.compact_revision() == self.reader.revision();
+        self.budget.index_bytes() >= bytes_max
+            && (self.budget.lasting_index_bytes() >= bytes_max || !is_all_compacted())
     }
 
     /// Connects the member to its peers. Called once, before its threads start.

@@ -98,7 +98,6 @@ pub struct Limits {
     pub client_connections: usize,
     pub thread_watchers: usize,
     pub thread_buffer_bytes: usize,
-    pub member_buffer_bytes: usize,
 }
 
 /// The part of the member's self-monitoring that reads only memory: it records incidents, and evaluates all resources
@@ -291,7 +290,7 @@ impl Observer {
         }
 
         let of_database = self.database_reserves(&measured.reserves);
-        measured.reserves.extend(of_database.into_iter().chain(self.client_reserves()));
+        measured.reserves.extend(of_database.into_iter().chain(self.client_reserves()).chain(self.memory_reserves()));
         measured.reserves.extend(self.core.archive.iter().map(|archive| archive.reserve()));
         self.seen.forecast.update((self.core.now().as_millis() / 1000).cast_signed(), &mut measured.reserves);
 
@@ -339,25 +338,42 @@ impl Observer {
         all
     }
 
+    fn memory_reserves(&self) -> Vec<Reserve> {
+        let budget = &self.core.budget;
+        let waiting: usize = budget.reports().map(|report| report.waiting_calls).sum();
+        let detail = match budget.reports().map(|report| report.holder).max() {
+            Some((bytes @ 1.., Some(client))) => {
+                format!("{client} holds {}, and {waiting} calls wait", units::bytes(bytes as u64))
+            }
+            _ => String::new(),
+        };
+        let of_calls = |name, used: usize, limit: usize| Reserve {
+            detail: detail.clone(),
+            ..reserve(Kind::Buffers, name, used as u64, limit as u64)
+        };
+
+        // While calls are starved, nothing is left for them, although the calls that wait could hold more.
+        let capacity = if budget.is_starved() { budget.call_bytes() } else { budget.capacity() };
+        let fullest = budget.reports().map(|report| report.bytes).max().unwrap_or(0);
+        let mut all = vec![
+            of_calls("fullest thread", fullest, self.limits.thread_buffer_bytes),
+            of_calls("all threads", budget.call_bytes(), capacity),
+        ];
+        let (index_bytes, index_max) = (budget.lasting_index_bytes(), budget.plan().index_max());
+        all.extend(
+            (index_bytes > index_max / 2).then(|| reserve(Kind::Memory, reserves::INDEX, index_bytes, index_max)),
+        );
+        all
+    }
+
     fn client_reserves(&self) -> Vec<Reserve> {
         let Self { core, limits, .. } = self;
         let connections = core.records.activity.connections();
+        let connections_max = core.budget.connections_max().min(limits.client_connections as u64);
         let watchers = core.publisher.most_watchers().unsigned_abs();
         let mut all = vec![
-            reserve(Kind::Connections, "client port", connections, limits.client_connections as u64),
+            reserve(Kind::Connections, "client port", connections, connections_max),
             reserve(Kind::Watchers, "fullest thread", watchers, limits.thread_watchers as u64),
-            reserve(
-                Kind::Buffers,
-                "fullest thread",
-                core.records.outlook.most_buffered(),
-                limits.thread_buffer_bytes as u64,
-            ),
-            reserve(
-                Kind::Buffers,
-                "all threads",
-                core.records.outlook.all_buffered(),
-                limits.member_buffer_bytes as u64,
-            ),
         ];
         let peers = self.bridge.transport().map(|transport| transport.connections());
         all.extend(peers.map(|(open, limit)| reserve(Kind::Connections, "peer port", open as u64, limit as u64)));

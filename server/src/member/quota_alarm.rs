@@ -32,6 +32,8 @@ pub struct QuotaAlarm {
     /// Whether the member is catching up before it checks its size again. It raises no alarm until then.
     is_rechecking: AtomicBool,
     recheck_requested: Notify,
+    /// Held by the task that compacts to make room.
+    pub reclaiming: tokio::sync::Mutex<()>,
     /// The key prefixes that use the most space, as text for the operator.
     largest: Mutex<Option<String>>,
     /// The alarms that were active before this member began to serve clients, and so come from an earlier run.

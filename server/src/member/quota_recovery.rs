@@ -57,7 +57,7 @@ async fn check(core: &Arc<Core>, checks: u32) {
     }
 
     let refused = alarm.refused_bytes();
-    if has_room(core.backend.in_use_bytes(), refused, core.config.store.quota_backend_bytes) {
+    if has_space_and_memory(core, refused) {
         tracing::info!(
             current_db_size_in_use_bytes = core.backend.in_use_bytes(),
             quota_size_bytes = core.config.store.quota_backend_bytes.unwrap_or(0),
@@ -89,7 +89,7 @@ async fn disarm_orphaned(core: &Core) {
         // A proposal to a leader that was just removed would be lost, and delay the next attempt until it times out.
         if !core.leader().is_some_and(|leader| membership.members.contains_key(&leader))
             || !core.quota_alarm.is_orphaned(&alarm, &membership)
-            || !has_room(core.backend.in_use_bytes(), 0, core.config.store.quota_backend_bytes)
+            || !has_space_and_memory(core, 0)
         {
             continue;
         }
@@ -100,6 +100,12 @@ async fn disarm_orphaned(core: &Core) {
             Err(error) => return tracing::warn!(from, error = %error, "failed to disarm the NOSPACE alarm"),
         }
     }
+}
+
+/// Whether this member has enough room to disarm its alarm.
+pub fn has_space_and_memory(core: &Core, refused_bytes: u64) -> bool {
+    has_room(core.backend.in_use_bytes(), refused_bytes, core.config.store.quota_backend_bytes)
+        && has_room(core.budget.lasting_index_bytes(), 0, Some(core.budget.plan().index_max()))
 }
 
 /// Whether there is enough space that the refused request would not raise the alarm again at once.
@@ -156,6 +162,8 @@ async fn find_largest_prefixes(core: &Core, is_logged: bool) {
             for_why = false,
             current_db_size_in_use_bytes = core.backend.in_use_bytes(),
             quota_size_bytes = core.config.store.quota_backend_bytes.unwrap_or(0),
+            index_memory_bytes = core.budget.index_bytes(),
+            index_memory_limit_bytes = core.budget.plan().index_max(),
             largest_prefixes = text,
             "database space exceeded: delete keys and compact, above all what is under largest-prefixes"
         );

@@ -9,7 +9,7 @@ use kvorum_watch::{FRAGMENT_OVERHEAD_BYTES, WatchConfig, WatchLimits};
 use tokio::sync::Semaphore;
 use tracing::info;
 
-use crate::front::transport::{Access, ConnectionConfig, MemberTotal};
+use crate::front::transport::{Access, ConnectionConfig};
 use crate::front::worker_thread::WorkerOptions;
 use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::member::core::Core;
@@ -105,7 +105,6 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
             .connection_limits
             .client_connections
             .unwrap_or_else(|| descriptors::clients_beside(worker_count(config), connections_max)),
-        account: MemberTotal::new(kvorum_config::memory::buffered_bytes_max()),
     }
 }
 

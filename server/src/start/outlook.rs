@@ -40,7 +40,6 @@ pub fn observer(
         client_connections: workers.connections_max,
         thread_watchers: workers.watch.limits.thread_watchers,
         thread_buffer_bytes: workers.connection.limits.held.thread_bytes,
-        member_buffer_bytes: workers.account.bytes_max(),
     };
     let core = Arc::clone(core);
     let backend = Arc::clone(backend);

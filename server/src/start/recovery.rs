@@ -167,6 +167,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
         avoids_leadership: config.cluster.avoid_leadership,
         unsynced_entries_max: config.requests.proposal_limits.count,
         unsynced_bytes_max: config.requests.proposal_limits.bytes,
+        database_backlog_bytes_max: memory::MemoryPlan::of_this_process().write_stage(),
         ..ReplicaConfig::new(config.cluster.election_timeout)
     };
 

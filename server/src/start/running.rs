@@ -22,7 +22,7 @@ use crate::member::housekeeping::Housekeeping;
 use crate::member::membership_changes;
 use crate::member::outlook::{Files, Observer};
 use crate::member::peer_bridge::PeerBridge;
-use crate::member::{damage, lost_files};
+use crate::member::{damage, lost_files, memory_watch};
 use crate::start::client_port::PendingClientPort;
 use crate::start::ports::PortUrls;
 use crate::start::{StartError, blocking, clamp};
@@ -100,6 +100,11 @@ impl Running {
         let thread = std::thread::Builder::new().name("outlook-files".to_owned());
         thread.spawn(move || files.run(&stop)).map_err(|error| StartError::new("cannot start a thread", error))?;
         self.start_thread("outlook", move |_| observer.run())
+    }
+
+    pub(super) fn watch_memory(&mut self) -> Result<(), StartError> {
+        let resources = Arc::clone(&self.resources);
+        self.start_thread("memory", move |core| memory_watch::run(core, &resources.defragmentation, &resources.dialer))
     }
 
     pub(super) fn start_history(&mut self, keeper: HistoryKeeper) -> Result<(), StartError> {

@@ -87,6 +87,11 @@ impl<W> Raft<W> {
         self.admission.is_closed = true;
     }
 
+    /// The size of the database's backlog beyond which proposals wait.
+    pub fn database_backlog_bytes_max(&self) -> usize {
+        self.config.database_backlog_bytes_max
+    }
+
     /// The number of this member's own requests that are queued and not proposed yet, for example for lack of a leader.
     pub fn held_requests(&self) -> usize {
         self.admission.deferred.len()

@@ -236,6 +236,16 @@ impl PendingReply {
         pending
     }
 
+    /// Creates the reply of a range whose revision was found valid.
+    pub(crate) fn of_request(shared: &Arc<SharedStore>, request: RangeRequest) -> Self {
+        let _index = shared.index.read();
+        let revision = shared.revision();
+        let at = if request.revision > 0 { request.revision } else { revision };
+        let reply = Reply::DeferredPart(DeferredPart { read: 0, place: ReplyField::Range });
+        let reads = vec![PendingRead::new(request, View::at(at, revision))];
+        Self { revision, ..Self::new(shared, Pin::hold(shared, at), reply, reads) }
+    }
+
     fn new(shared: &Arc<SharedStore>, pin: Pin, reply: Reply, reads: Vec<PendingRead>) -> Self {
         Self {
             shared: shared.clone(),
@@ -275,6 +285,11 @@ impl PendingReply {
         read_bytes + self.kept_bytes + self.sort_bytes() + self.cursor.as_ref().map_or(0, RangeCursor::encoded_len)
     }
 
+    /// The part of [`Self::held_bytes`] that [`Self::forget_results`] frees.
+    pub fn kept_bytes(&self) -> usize {
+        self.kept_bytes
+    }
+
     /// Continues the reads until about `budget_bytes` more were visited. Never reads the backend.
     pub fn advance(&mut self, budget_bytes: usize) -> Result<Progress, ReadError> {
         self.run(budget_bytes, false)
@@ -300,12 +315,21 @@ impl PendingReply {
         Ok(self.reply)
     }
 
-    /// Frees the beginning of a long result, which is then read again when it is sent. All reads must be complete.
-    pub fn forget_partial_result(&mut self) {
-        for read in self.reads.iter_mut().filter(|read| matches!(read.found.rest, Rest::From(_))) {
-            self.kept_bytes -= read.found.beginning.drain(..).map(|piece| piece.len()).sum::<usize>();
-            read.found.rest = Rest::All;
+    /// Frees the results, which are then read again when they are sent. All reads must be complete.
+    pub fn forget_results(&mut self) {
+        for PendingRead { found, .. } in self.reads.iter_mut().filter(|read| read.found.bytes > 0) {
+            *found = ReadResult { beginning: VecDeque::new(), kvs: Vec::new(), rest: Rest::All, ..*found };
         }
+        self.kept_bytes = 0;
+    }
+
+    /// Frees all that was read, so that the reads begin again.
+    pub fn restart(&mut self) {
+        self.reads.iter_mut().for_each(|read| read.found = ReadResult::default());
+        self.done = 0;
+        self.cursor = None;
+        self.found_bytes = 0;
+        self.kept_bytes = 0;
     }
 
     /// Starts to encode the reply, once all reads are complete.
@@ -339,10 +363,7 @@ impl PendingReply {
     /// Completes all reads, using the backend, and returns the whole reply: for callers that inspect it instead of
     /// sending it.
     pub fn into_reply(mut self) -> Result<Reply, ReadError> {
-        self.done = 0;
-        self.cursor = None;
-        self.found_bytes = 0;
-        self.kept_bytes = 0;
+        self.restart();
         self.kept_bytes_max = usize::MAX;
         while self.advance_with_backend(usize::MAX)? != Progress::Done {}
         fill_in_reads(&mut self.reply, &mut self.reads);

@@ -206,7 +206,7 @@ fn a_range_that_turns_out_long_keeps_what_it_has_read() {
         let mut reply = PendingReply::of_range(cursor, taken, all.clone());
         assert_eq!(reply.advance_with_backend(usize::MAX).expect("now"), Progress::Done);
         if forgets {
-            reply.forget_partial_result();
+            reply.forget_results();
             assert_eq!(reply.held_bytes(), 312, "only the fixed size of one read is left");
         }
 

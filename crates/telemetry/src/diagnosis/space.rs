@@ -51,6 +51,14 @@ fn quota(member: &Member) -> Option<Reserve> {
     })
 }
 
+/// The memory of the member's index, if it is so full that an alarm stays.
+fn full_index(member: &Member) -> Option<&Reserve> {
+    let reported = member.report.outlook.iter().flat_map(|outlook| &outlook.reserves);
+    let index =
+        reported.take(JUDGED_RESERVES_MAX).find(|one| one.kind() == Kind::Memory && one.name == reserves::INDEX);
+    index.filter(|index| reserves::left(index) <= index.limit / 10)
+}
+
 fn kept_revisions(member: &Member) -> u64 {
     member.activity.revision.saturating_sub(member.report.compact_revision).max(0).unsigned_abs()
 }
@@ -66,8 +74,10 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
         cluster.answering().any(|member| !member.report.is_partial && kept_revisions(member) / 2 > member.report.keys);
     let others: Vec<String> = full.iter().filter(|other| **other != id).map(|other| cluster.name(*other)).collect();
 
-    let sizes = member.map_or(String::new(), |Member { activity, .. }| {
-        format!(": its data use {} of {}", bytes(activity.db_size_in_use), bytes(activity.db_size_quota))
+    let index = member.and_then(full_index);
+    let sizes = member.map_or(String::new(), |Member { activity, .. }| match index {
+        Some(index) => format!(": its keys take {} of memory, and may take {}", bytes(index.used), bytes(index.limit)),
+        None => format!(": its data use {} of {}", bytes(activity.db_size_in_use), bytes(activity.db_size_quota)),
     });
     let summary = format!(
         "The alarm NOSPACE is raised for {}{sizes}{}. Nothing can be written, only deleted.{}",
@@ -87,6 +97,7 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
     };
     let remedy = format!("{remedy} `kvorumctl endpoint status` names the largest prefixes.");
     let advice = match member.and_then(|member| smaller_quota(cluster, member)) {
+        _ if index.is_some() => format!("{remedy} Or allow {} more memory.", cluster.name(id)),
         Some(smaller) => format!("Raise --quota-backend-bytes{smaller}. If that quota is intended: {remedy}"),
         None => format!("{remedy} Or raise --quota-backend-bytes."),
     };

@@ -14,6 +14,9 @@ use crate::findings::{Cause, Finding, Subject, catalog};
 /// The name of the disk that holds only log files, without which a member keeps working.
 pub const LOG_FILES: &str = "--log-outputs";
 
+/// The name of the memory for keys, their revisions and leases.
+pub const INDEX: &str = "for its keys";
+
 /// The name of the quota.
 pub const QUOTA: &str = "--quota-backend-bytes";
 
@@ -135,6 +138,7 @@ fn advice(reserve: &Reserve, rule: &Rule) -> &'static str {
         (Kind::AutomaticCertificate, _) => {
             "Move cert.pem and key.pem out of that folder, and restart the member: it generates new ones."
         }
+        (Kind::Memory, _) if reserve.name == INDEX => "Allow more memory, or delete keys and compact.",
         (Kind::DiskForCopy, _) => {
             "Enlarge the disk to three times the size of the database, or delete keys and compact."
         }
@@ -197,10 +201,12 @@ fn rule(reserve: &Reserve) -> Option<Rule> {
             "At the quota, nothing can be written, only deleted."),
         Kind::DatabaseFile => row(Bytes, Critical, DatabaseFileLimit, "room for its database file",
             "When the file cannot grow, the member stops."),
+        Kind::Memory if reserve.name == INDEX => row(Bytes, Critical, MemoryNearlyFull, "memory",
+            "At the limit, nothing can be written, only deleted."),
         Kind::Memory => row(Bytes, Critical, MemoryNearlyFull, "memory",
             "Without memory, the system kills the member."),
         Kind::Buffers => row(Bytes, Warning, BuffersNearlyFull, "memory for unread replies and incomplete requests",
-            "At the limit, clients that hold much of it are refused with \"too many requests\"."),
+            "At the limit, large calls wait, and clients that hold much of it get \"too many requests\"."),
         Kind::Descriptors => row(Count, Critical, DescriptorsNearlyUsedUp, "file descriptors",
             "Without them, the member cannot open its next log file, and stops."),
         Kind::Threads => row(Count, Critical, ThreadsNearlyUsedUp, "threads",

@@ -251,7 +251,7 @@ fn many_refusals_are_a_warning_only_while_they_continue() {
 
 /// What `why` says 70 s after the events, which end at the second 100.
 fn remembered(events: impl FnOnce(&OutlookRecords)) -> Vec<String> {
-    let records = OutlookRecords::new(0);
+    let records = OutlookRecords::default();
     events(&records);
     said(&[records.report_with_pauses(170 * SECOND)])
 }

@@ -10,8 +10,9 @@ use futures_core::Stream;
 use futures_util::{FutureExt, StreamExt};
 use hyper::body::{Body, Frame, SizeHint};
 
-use crate::front::transport::{Account, Payload};
+use crate::front::transport::Payload;
 use crate::limits::REQUEST_END_SECONDS_MAX;
+use crate::memory::Account;
 
 /// The connection failed, or the rest of a response cannot be supplied.
 #[derive(Debug, thiserror::Error)]

@@ -15,9 +15,10 @@ use super::body::ResponseBody;
 use super::shared_stream::SharedStream;
 use crate::front::dispatch::Dispatcher;
 use crate::front::transport::{
-    Account, Admission, ConnectionConfig, ConnectionInfo, NOT_LISTED, NOT_LOGGED_IN, PortContent, Status,
+    Admission, ConnectionConfig, ConnectionInfo, NOT_LISTED, NOT_LOGGED_IN, PortContent, Status,
 };
 use crate::front::turning_away::ignores_request;
+use crate::memory::Account;
 
 /// What the requests of one connection share.
 #[derive(Clone)]

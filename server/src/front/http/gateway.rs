@@ -30,10 +30,11 @@ use super::context::HttpContext;
 use super::shared_stream::SharedStream;
 use crate::front::services::watch::WatchStreams;
 use crate::front::transport::{
-    Account, Admission, Call, CallRecord, IncompleteMessage, MessageReader, Messages, Payload, ReplyPart,
-    ReplyReceiver, Responder, Status, deadline_reached,
+    Admission, Call, CallRecord, IncompleteMessage, MessageReader, Messages, Payload, ReplyPart, ReplyReceiver,
+    Responder, Status, deadline_reached,
 };
 use crate::limits::JSON_SLICE_BYTES;
+use crate::memory::{Account, Charge};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -146,6 +147,7 @@ async fn begin(
         watches,
         writer: ReplyWriter::new(descriptor.response, is_stream),
         json: Json::default(),
+        converted: None,
         is_stream,
         takes_lock: matches!(method, GrpcMethod::Lock | GrpcMethod::Campaign),
         first: None,
@@ -213,6 +215,8 @@ struct GatewayReply {
     writer: ReplyWriter,
     /// What is converted and was not taken yet.
     json: Json,
+    /// Counts the piece of the reply from which `json` was made.
+    converted: Option<Charge>,
     is_stream: bool,
     /// A client that has gone must not get the lock.
     takes_lock: bool,
@@ -232,6 +236,7 @@ impl GatewayReply {
             if let Some(json) = self.json.take() {
                 return Poll::Ready(Some(Ok(json)));
             }
+            self.converted = None;
             let Some(replies) = &mut self.replies else { return Poll::Ready(None) };
             let part = match replies.poll_next(context) {
                 Poll::Ready(part) => part,
@@ -246,7 +251,9 @@ impl GatewayReply {
             };
             match part {
                 ReplyPart::Piece(piece) => {
-                    LATEST.with_borrow_mut(|latest| self.writer.write(piece.into_bytes(), latest, &mut self.json));
+                    let (piece, held) = piece.into_parts();
+                    self.converted = Some(held);
+                    LATEST.with_borrow_mut(|latest| self.writer.write(piece, latest, &mut self.json));
                 }
                 ReplyPart::End(result) => {
                     self.replies = None;
@@ -362,7 +369,9 @@ impl RequestMessages {
             if let Some(value) = value {
                 return Poll::Ready(Some(Ok(value)));
             }
+            let granted = self.incomplete.poll_grant(bytes, self.message_bytes_max, context)?;
             self.incomplete.check(bytes, context)?;
+            ready!(granted);
             match ready!(self.body.as_mut().poll_next(context)) {
                 Some(Ok(data)) => self.chunk = data,
                 Some(Err(Interrupted)) => return Poll::Ready(Some(Err(unexpected_end()))),
@@ -416,14 +425,13 @@ impl Stream for RequestMessages {
 
 #[cfg(test)]
 mod tests {
-    use kvorum_config::limits::BufferLimits;
     use tokio::sync::Semaphore;
 
     use super::*;
 
     #[tokio::test]
     async fn a_reply_that_fails_right_after_its_first_part_does_not_end_like_a_complete_one() {
-        let account = Account::new(&crate::front::transport::ThreadTotal::alone(), BufferLimits::default());
+        let account = Account::for_test();
         let (respond, replies) = Responder::for_part(&account);
         respond.fail(&EtcdError::Compacted.into());
         let descriptor = descriptors::method(GrpcMethod::Range.path()).expect("every method is described");
@@ -432,6 +440,7 @@ mod tests {
             watches: WatchStreams::default(),
             writer: ReplyWriter::new(descriptor.response, false),
             json: Json::default(),
+            converted: None,
             is_stream: false,
             takes_lock: false,
             first: None,

@@ -16,7 +16,8 @@ use kvorum_net::bursts::Body;
 use super::body::{Interrupted, RequestBody, ResponseBody};
 use super::context::HttpContext;
 use super::router::answer;
-use crate::front::transport::{Account, Payload};
+use crate::front::transport::Payload;
+use crate::memory::Account;
 
 /// Answers a request that is not a gRPC call, in its own task.
 pub fn begin(context: HttpContext, request: Request<Body>, mut respond: SendResponse<Payload>) {

@@ -21,8 +21,10 @@ use kvorum_store::{
 use kvorum_telemetry::metrics::RequestType;
 
 use crate::front::services::routes::KvMethod;
-use crate::front::thread::{CallContext, Proposals, Reads, raise_no_space};
+use crate::front::thread::{CallContext, Proposals, Reads, wait_for_room};
 use crate::front::transport::{Call, Responder, Status, add_wait, decode, frame_of_reply, malformed};
+use crate::limits::COUNTED_REQUEST_BYTES_MIN;
+use crate::memory::{Charge, Grant, Pool, Purpose};
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
 use store_reply::{ReplyOwner, StoreReply};
 use txn_size::CopyLimit;
@@ -41,6 +43,7 @@ pub struct PendingWrite {
     method: GrpcMethod,
     /// Whether this is a physical compaction, which is answered only when its revisions are gone.
     is_physical: bool,
+    _grant: Option<Charge>,
 }
 
 /// A call that waits for the leader's confirmation.
@@ -61,9 +64,9 @@ enum Work {
     Write(WriteRequest),
     /// A transaction that may be proposed only if it passes the [`CopyLimit`].
     CopyingTxn(WriteRequest, TxnRequest),
-    /// A write of this cost exceeds the quota. As in etcd, that raises the NOSPACE alarm, unless its caller may not
-    /// write.
-    NoSpace(u64),
+    /// A write of this cost exceeds the quota or the memory. If no room can be made, that raises the NOSPACE alarm as in
+    /// etcd, unless its caller may not write.
+    NoSpace(u64, Bytes),
 }
 
 /// A valid write, ready to be proposed.
@@ -75,11 +78,13 @@ struct WriteRequest {
     message: Bytes,
     /// Whether this is a physical compaction, which is answered only when its revisions are gone.
     is_physical: bool,
+    /// What the operations of nested transactions take once they are decoded.
+    nested_bytes: usize,
 }
 
 impl WriteRequest {
     fn new(tag: u8, kind: RequestKind, message: Bytes) -> Self {
-        Self { tag, kind, message, is_physical: false }
+        Self { tag, kind, message, is_physical: false, nested_bytes: 0 }
     }
 }
 
@@ -99,14 +104,28 @@ impl Kv {
             Ok(Work::CopyingTxn(write, txn)) => {
                 tokio::task::spawn_local(Rc::clone(self).check_and_propose(call, write, txn, respond));
             }
-            Ok(Work::NoSpace(cost)) => {
-                let context = Rc::clone(&self.context);
-                tokio::task::spawn_local(async move {
-                    raise_no_space(&context.core, cost).await;
-                    context.replies.fail(call.method, respond, EtcdError::NoSpace);
-                });
+            Ok(Work::NoSpace(cost, message)) => {
+                tokio::task::spawn_local(Rc::clone(self).begin_with_room(cost, method, call, message, respond));
             }
             Err(status) => self.context.replies.fail(call.method, respond, status),
+        }
+    }
+
+    async fn begin_with_room(
+        self: Rc<Self>,
+        cost: u64,
+        method: KvMethod,
+        call: Call,
+        message: Bytes,
+        mut respond: Responder,
+    ) {
+        let CallContext { core, replies, .. } = &*self.context;
+        match wait_for_room(core, cost).await {
+            Err(error) => replies.fail(call.method, respond, error),
+            Ok(()) if respond.is_abandoned() => {
+                replies.fail(call.method, respond, Status::new(Code::Canceled, "context canceled"))
+            }
+            Ok(()) => self.begin(method, call, message, respond),
         }
     }
 
@@ -125,7 +144,7 @@ impl Kv {
         let cost = put_cost(&request);
         if !self.context.core.has_room(cost) {
             self.context.callers.check_keys(call, Access::Write, &request.key, &[])?;
-            return Ok(Work::NoSpace(cost));
+            return Ok(Work::NoSpace(cost, message));
         }
         Ok(Work::Write(WriteRequest::new(PUT_TAG, RequestKind::Put, canonical(&request, message))))
     }
@@ -145,16 +164,17 @@ impl Kv {
         let cost = txn_cost(&request);
         if !self.context.core.has_room(cost) {
             self.context.callers.check_txn(call, &request)?;
-            return Ok(Work::NoSpace(cost));
+            return Ok(Work::NoSpace(cost, message.clone()));
         }
-        if let nested_bytes @ 1.. = txn_size::nested_bytes(&request) {
-            if respond.account().is_member_full() && respond.account().is_full() {
-                return Err(EtcdError::RequestTooManyRequests.into());
-            }
-            respond.count_request(message.len() + nested_bytes);
+        let nested_bytes = txn_size::nested_bytes(&request);
+        if nested_bytes > 0 {
+            respond.count_request(Purpose::Call, message.len() + nested_bytes);
         }
 
-        let write = WriteRequest::new(TXN_TAG, RequestKind::Txn, canonical_txn(&request, message));
+        let write = WriteRequest {
+            nested_bytes,
+            ..WriteRequest::new(TXN_TAG, RequestKind::Txn, canonical_txn(&request, message))
+        };
         if self.copy_limit.needs_check(&self.context.core, &request) {
             self.context.callers.check_txn(call, &request)?;
             return Ok(Work::CopyingTxn(write, request));
@@ -207,10 +227,10 @@ impl Kv {
     }
 
     /// Wraps an encoded request in an `InternalRaftRequest` and proposes it.
-    fn propose(&self, call: &Call, write: WriteRequest, mut respond: Responder) {
+    fn propose(self: &Rc<Self>, call: &Call, write: WriteRequest, mut respond: Responder) {
         let core = &self.context.core;
         let method = call.method;
-        let WriteRequest { tag, kind, message, is_physical } = write;
+        let WriteRequest { tag, kind, message, is_physical, nested_bytes } = write;
         let id = core.ids.next_id();
         let data = wrap(tag, &message, id, call.identity.as_ref());
         if let Some(error) = core.write_refusal() {
@@ -226,12 +246,35 @@ impl Kv {
             respond.record().filter(|record| record.waited.login == 0).map_or_else(Instant::now, |record| record.began);
         let server_deadline = now + core.config.request_timeout;
         let deadline = call.deadline.map_or(server_deadline, |deadline| deadline.min(server_deadline));
-        self.proposals.gather(id, data, deadline, requester, PendingWrite { respond, deadline, method, is_physical });
+        let write = PendingWrite { respond, deadline, method, is_physical, _grant: None };
+
+        let weight = data.len() + nested_bytes;
+        if weight < COUNTED_REQUEST_BYTES_MIN {
+            return self.proposals.gather(id, data, deadline, requester, write);
+        }
+        let this = Rc::clone(self);
+        self.in_turn(weight, write, move |write| this.proposals.gather(id, data, deadline, requester, write));
+    }
+
+    /// Calls `propose` when the log has room for a write of this weight.
+    fn in_turn(&self, weight: usize, mut write: PendingWrite, propose: impl FnOnce(PendingWrite) + 'static) {
+        let grant = match write.respond.account().grant(Pool::Log, weight) {
+            Grant::Ready(_grant) => return propose(PendingWrite { _grant, ..write }),
+            awaited => tokio::time::timeout_at(write.deadline.into(), awaited),
+        };
+        let replies = Rc::clone(&self.context.replies);
+        tokio::task::spawn_local(async move {
+            match write.respond.unless_canceled(grant).await {
+                Some(Ok(grant)) => propose(PendingWrite { _grant: Some(grant), ..write }),
+                Some(Err(_)) => replies.fail(write.method, write.respond, Status::deadline_exceeded()),
+                None => replies.fail(write.method, write.respond, Status::new(Code::Canceled, "context canceled")),
+            }
+        });
     }
 
     /// Answers a write with what became of its proposal.
     pub fn answer_write(&self, write: PendingWrite, outcome: Outcome, entry_index: Option<LogIndex>) {
-        let PendingWrite { mut respond, deadline, method, is_physical } = write;
+        let PendingWrite { mut respond, deadline, method, is_physical, .. } = write;
         respond.add_to_record(|record| record.entry_index = entry_index);
         let applied = match outcome {
             Ok(applied) => applied,

@@ -13,7 +13,7 @@ use kvorum_api::{EtcdError, LeaseId};
 use kvorum_peer::Dialer;
 use kvorum_store::{Access, Reply, quota_cost};
 
-use crate::front::thread::{Callers, raise_no_space};
+use crate::front::thread::{Callers, wait_for_room};
 use crate::front::transport::{Call, Status, decode, frame_of};
 use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, LONG_KEY_LIST_BYTES_MIN};
 use crate::member::core::Core;
@@ -30,8 +30,7 @@ pub async fn grant(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, St
     let request = InternalRaftRequest { lease_grant: Some(grant), ..InternalRaftRequest::default() };
     let cost = quota_cost(&request);
     if !core.has_room(cost) {
-        raise_no_space(core, cost).await;
-        return Err(EtcdError::NoSpace.into());
+        wait_for_room(core, cost).await?;
     }
     let applied = core.propose_for(call.identity.as_ref(), request).await?;
     let Reply::LeaseGrant { id, ttl_seconds } = applied.reply else {

@@ -22,8 +22,9 @@ use prost::Message;
 
 use super::watch::Watch;
 use crate::front::thread::left_behind;
-use crate::front::transport::{Account, Call, ReplyPart, Responder, Status};
+use crate::front::transport::{Call, ReplyPart, Responder, Status};
 use crate::member::core::Core;
+use crate::memory::Account;
 
 /// Authorizes a unary call and passes it to its service.
 pub type BeginPart<'a> = dyn Fn(Call, Bytes, Responder) + 'a;

@@ -11,10 +11,9 @@ use kvorum_store::{Access, Progress, RangeCursor, ReadError, Reply, check_range}
 
 use super::kv::range_reply::is_in_key_order;
 use crate::front::thread::{CallContext, ServerStream, StreamAborted, linearize, on_reader_pool, read_status};
-use crate::front::transport::{
-    Account, Call, Charge, MessageReader, Responder, Slice, Status, begin_frame, finish_frame,
-};
+use crate::front::transport::{Call, MessageReader, Responder, Status, begin_frame, finish_frame};
 use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
+use crate::memory::{Account, Purpose};
 
 /// `RangeStreamResponse.range_response` (field 1, length-delimited).
 const RANGE_RESPONSE_TAG: u8 = 1 << 3 | 2;
@@ -59,10 +58,11 @@ async fn send(
     account: &Rc<Account>,
 ) -> Result<(), StreamAborted> {
     let mut progress = Progress::More;
+    let mut slice = account.charge(Purpose::Transfer, 0);
     while progress != Progress::Done {
         let needs_backend = progress == Progress::NeedsBackend;
         let expected_bytes = if needs_backend { BACKEND_SLICE_BYTES } else { RANGE_SLICE_BYTES };
-        let mut slice = stream.unless_aborted(Slice::reserve(account, expected_bytes)).await?;
+        stream.unless_aborted(slice.renew(expected_bytes)).await?;
         let read;
         (read, cursor) = match needs_backend {
             true => stream.unless_aborted(on_reader_pool(move || (read_slice(&mut cursor, true), cursor))).await??,
@@ -71,7 +71,7 @@ async fn send(
 
         let messages;
         (messages, progress) = read.map_err(|error| read_status(&error))?;
-        slice.bytes.set(messages.iter().map(Bytes::len).sum::<usize>() + cursor.encoded_len());
+        slice.set(slice.bytes().max(messages.iter().map(Bytes::len).sum::<usize>() + cursor.encoded_len()));
         for message in messages {
             stream.send(message).await?;
         }
@@ -85,7 +85,7 @@ async fn send(
     reply.encode(&header, &mut message);
     let framed = frame(&message);
     drop((reply, message));
-    let _held = Charge::new(account, framed.len());
+    slice.set(framed.len());
     stream.send(framed).await
 }
 

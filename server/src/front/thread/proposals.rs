@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use kvorum_api::EtcdError;
 use kvorum_replica::requests::Proposal;
 use kvorum_telemetry::audit::Requester;
 use slab::Slab;
 
 use super::flush_signal::FlushSignal;
 use crate::member::core::{Core, Waiter};
+use crate::member::reclaim;
 
 /// `T` is a call that waits for its log entry to be applied.
 pub struct Proposals<T> {
@@ -75,14 +77,17 @@ impl<T> Proposals<T> {
     }
 }
 
-/// Proposes the NOSPACE alarm for this member, which has no space for a request of this cost. While the member
-/// is checking whether its lack of space lasts, that check proposes the alarm instead.
-pub async fn raise_no_space(core: &Core, cost: u64) {
-    core.quota_alarm.record_refused(cost);
-    if core.quota_alarm.is_rechecking() {
-        return;
+/// Makes room for a request of this cost if the member may, and otherwise proposes its NOSPACE alarm. While the member is
+/// checking whether its lack of space lasts, that check proposes the alarm instead.
+pub async fn wait_for_room(core: &Core, cost: u64) -> Result<(), EtcdError> {
+    if reclaim::make_room(core, cost).await {
+        return Ok(());
     }
-    if let Err(error) = core.propose(core.no_space_request()).await {
+    core.quota_alarm.record_refused(cost);
+    if !core.quota_alarm.is_rechecking()
+        && let Err(error) = core.propose(core.no_space_request()).await
+    {
         tracing::warn!(error = %error, "failed to raise alarm");
     }
+    Err(EtcdError::NoSpace)
 }

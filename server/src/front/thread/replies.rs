@@ -1,6 +1,7 @@
 //! Sends the reply of a call, and counts the call in the metrics, the log, the audit file and the member's records.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,11 +18,11 @@ use tokio::sync::Semaphore;
 
 use super::ended_call::EndedCall;
 use crate::front::transport::{
-    Account, Call, CallRecord, HEAD_BYTES, Responder, Slice, Status, StreamMeter, StreamResponder, add_wait,
-    deadline_reached,
+    Call, CallRecord, HEAD_BYTES, Responder, Status, StreamMeter, StreamResponder, add_wait, deadline_reached,
 };
 use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, NAMED_WATCHERS_MIN};
 use crate::member::core::Core;
+use crate::memory::{Charge, Purpose};
 
 pub struct Replies {
     pub(super) core: Arc<Core>,
@@ -109,8 +110,8 @@ impl Replies {
             ended.log_if_slow();
         }
         let replies = Rc::clone(self);
-        let account = Rc::clone(respond.account());
-        StreamedCall { replies, method, deadline, record, bytes, left: HEAD_BYTES + bytes, account, slice: None }
+        let slice = respond.account().charge(Purpose::Transfer, 0);
+        StreamedCall { replies, method, deadline, record, bytes, left: HEAD_BYTES + bytes, slice }
     }
 
     /// Counts a streaming call in the metrics, until the result is dropped.
@@ -186,24 +187,27 @@ pub struct StreamedCall {
     bytes: usize,
     /// Bytes that were announced and are not sent yet.
     pub left: usize,
-    account: Rc<Account>,
-    slice: Option<Slice>,
+    /// The grant for the part that is being made or sent.
+    pub slice: Charge,
 }
 
 impl StreamedCall {
-    /// Waits until the next part of the reply may be made.
-    pub async fn reserve(&mut self, expected_bytes: usize) {
-        self.slice = Some(Slice::reserve(&self.account, expected_bytes).await);
+    /// Waits until the next part of the reply may be made. Returns false if the call has ended instead.
+    pub async fn reserve(&mut self, stream: &mut StreamResponder, expected_bytes: usize) -> bool {
+        tokio::select! {
+            biased;
+            () = self.slice.renew(expected_bytes.min(self.left)) => return true,
+            () = poll_fn(|context| stream.poll_reset(context)) => {}
+            () = deadline_reached(self.deadline) => stream.cancel(),
+        }
+        false
     }
 
     /// Sends a part of the reply. Returns false once the client has disconnected, or the call's deadline has passed.
     pub async fn send(&mut self, stream: &mut StreamResponder, piece: Bytes) -> bool {
         self.left = self.left.saturating_sub(piece.len());
         self.replies.core.metrics.client_sent_bytes_total.add(piece.len() as u64);
-        let mut slice = self.slice.take();
-        if let Some(slice) = &mut slice {
-            slice.bytes.set(piece.len());
-        }
+        self.slice.set(piece.len().max(self.slice.bytes()));
         let began = Instant::now();
         let is_sent = tokio::select! {
             biased;

@@ -14,20 +14,21 @@ use http::HeaderValue;
 use kvorum_api::descriptors::Described;
 use kvorum_api::framing::head;
 use kvorum_api::{Code, GrpcMethod, HistoryName};
-use kvorum_net::bursts::Body;
+use kvorum_net::bursts::{Bodies, Body};
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use kvorum_store::{Header, Reply};
 use kvorum_telemetry::audit::Requester;
 use kvorum_telemetry::metrics::{GrpcCode, Metrics};
 use kvorum_telemetry::traces::StreamTrace;
 
-use super::buffered_bytes::{Account, Charge, IncompleteMessage};
 use super::call_record::CallRecord;
+use super::incomplete_message::IncompleteMessage;
 use super::inflate_turns::{InflateTurns, Turn};
 use super::payload::Payload;
 use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 use super::stream_meter::StreamMeter;
 use crate::limits::COUNTED_REQUEST_BYTES_MIN;
+use crate::memory::{Account, Charge, Purpose};
 
 pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
 pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
@@ -134,11 +135,11 @@ impl Responder {
         self.meter = Some(Box::new(meter));
     }
 
-    /// Counts a request as buffered until it is answered. A call holds its request while it waits, for example for a
+    /// Counts the memory of a request until it is answered. A call holds its request while it waits, for example for a
     /// leader, a read index or the check of a token.
-    pub fn count_request(&mut self, bytes: usize) {
+    pub fn count_request(&mut self, purpose: Purpose, bytes: usize) {
         if bytes >= COUNTED_REQUEST_BYTES_MIN {
-            self.request = Some(Box::new(Charge::of_request(&self.account, bytes)));
+            self.request = Some(Box::new(self.account.charge(purpose, bytes)));
         }
     }
 
@@ -342,6 +343,12 @@ impl MessageReader {
         Self { source: MessageSource::Member(messages), counted: None }
     }
 
+    /// Prepares a reader for a pause, in which its body may collect many small frames.
+    pub fn pausable(self, bodies: &Bodies) -> Self {
+        let MessageSource::Connection(framed) = self.source else { return self };
+        Self { source: MessageSource::Connection(FramedBody { body: bodies.adopt(framed.body), ..framed }), ..self }
+    }
+
     /// Counts the messages in the metrics.
     pub fn count_in(&mut self, metrics: &Arc<Metrics>, method: GrpcMethod) {
         self.counted = Some((Arc::clone(metrics), method));
@@ -431,6 +438,9 @@ impl FramedBody {
             if self.ended {
                 return Poll::Ready(self.frames.end());
             }
+            if let Some(bytes) = self.frames.announced_bytes() {
+                std::task::ready!(self.incomplete.poll_grant(bytes, bytes, context))?;
+            }
             match self.body.poll_data(context) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some(Ok(data))) => self.frames.push(data),
@@ -449,6 +459,8 @@ impl FramedBody {
     }
 
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.frames.clear();
+        self.incomplete.clear();
         while !self.is_at_end() {
             match std::task::ready!(self.body.poll_data(context)) {
                 Some(Ok(data)) if data.is_empty() => {}
@@ -497,10 +509,7 @@ mod tests {
         let serving = async {
             let mut connection = h2::server::Builder::new().handshake(far).await.expect("a handshake");
             let (_, respond) = connection.accept().await.expect("a request").expect("a valid request");
-            let account = Account::new(
-                &crate::front::transport::ThreadTotal::alone(),
-                kvorum_config::limits::BufferLimits::default(),
-            );
+            let account = Account::for_test();
             let mut responder = Responder::new(respond, None, &account, CallRecord::new(None));
             accepted.send(()).expect("the client is waiting");
             tokio::select! {

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
 
-use super::buffered_bytes::{Account, Charge};
+use crate::memory::{Account, Charge, Purpose};
 
 /// Smaller payloads are copied: that is cheaper than one more segment in the system call.
 const SHARED_BYTES_MIN: usize = 4 * 1024;
@@ -18,28 +18,25 @@ thread_local! {
     static OFFERED: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
 }
 
-/// Part of a reply. Its bytes count as buffered for its connection until they are sent.
+/// Part of a reply. All its bytes count for its connection until the last is sent, because they are freed together.
 pub struct Payload {
     bytes: Bytes,
-    account: Charge,
+    held: Charge,
 }
 
 impl Payload {
     pub fn new(bytes: Bytes, account: &Rc<Account>) -> Self {
-        let account = Charge::new(account, bytes.len());
-        Self { bytes, account }
+        Self { held: account.charge(Purpose::Transfer, bytes.len()), bytes }
     }
 
     /// Splits off the first bytes.
     pub fn split_to(&mut self, count: usize) -> Self {
-        let first = Self::new(self.bytes.split_to(count), self.account.counter());
-        self.account.set(self.bytes.len());
-        first
+        Self::new(self.bytes.split_to(count), self.held.account())
     }
 
-    /// The bytes, which no longer count.
-    pub fn into_bytes(self) -> Bytes {
-        self.bytes
+    /// The bytes, and what counts them.
+    pub fn into_parts(self) -> (Bytes, Charge) {
+        (self.bytes, self.held)
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -71,13 +68,12 @@ impl Buf for Payload {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
-        self.account.set(self.bytes.len());
+        self.held.account().record_moved(count);
     }
 
     fn copy_to_bytes(&mut self, length: usize) -> Bytes {
-        let bytes = self.bytes.copy_to_bytes(length);
-        self.account.set(self.bytes.len());
-        bytes
+        self.held.account().record_moved(length);
+        self.bytes.copy_to_bytes(length)
     }
 }
 
@@ -97,15 +93,11 @@ pub fn claim(bytes: &[u8]) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_config::limits::BufferLimits;
 
     #[test]
     fn a_large_piece_is_claimed_once_and_only_by_its_own_bytes() {
         let piece = Bytes::from(vec![7; 3 * SHARED_BYTES_MIN]);
-        let mut payload = Payload::new(
-            piece.clone(),
-            &Account::new(&crate::front::transport::ThreadTotal::alone(), BufferLimits::default()),
-        );
+        let mut payload = Payload::new(piece.clone(), &Account::for_test());
         payload.advance(10);
         let slice = &payload.chunk()[..SHARED_BYTES_MIN];
         assert_eq!(claim(&[7; SHARED_BYTES_MIN]), None);

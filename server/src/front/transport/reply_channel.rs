@@ -11,8 +11,8 @@ use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::status::Status;
 
-use super::buffered_bytes::Account;
 use super::payload::Payload;
+use crate::memory::Account;
 
 #[derive(Default)]
 struct Channel {

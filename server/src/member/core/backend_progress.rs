@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use kvorum_api::{EtcdError, LogIndex};
 use kvorum_disk::lmdb::Sizes;
-use kvorum_replica::limits::DATABASE_BACKLOG_BYTES_MAX;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -28,6 +27,7 @@ pub struct BackendProgress {
     in_use_bytes: AtomicU64,
     /// The estimated memory of the changes that were applied since the last commit began.
     backlog_bytes: AtomicUsize,
+    backlog_bytes_max: usize,
     /// Whether the next log entry waits for a backend commit, because it has `ignore_value` and the backlog is full.
     is_awaited_by_entry: AtomicBool,
     is_committing: AtomicBool,
@@ -60,8 +60,8 @@ pub struct BackendProgress {
 }
 
 impl BackendProgress {
-    pub fn new(schedule: CommitSchedule) -> Self {
-        Self { schedule: Mutex::new(schedule), ..Self::default() }
+    pub fn new(schedule: CommitSchedule, backlog_bytes_max: usize) -> Self {
+        Self { schedule: Mutex::new(schedule), backlog_bytes_max, ..Self::default() }
     }
 
     pub fn file_bytes(&self) -> u64 {
@@ -98,7 +98,7 @@ impl BackendProgress {
     pub fn record_backlog(&self, operations: usize, bytes: usize) {
         let backlog = bytes + operations * OPERATION_BYTES;
         self.backlog_bytes.store(backlog, Ordering::Relaxed);
-        if backlog > DATABASE_BACKLOG_BYTES_MAX / 2 {
+        if backlog > self.backlog_bytes_max / 2 {
             self.request_commit();
         }
     }
@@ -172,7 +172,7 @@ impl BackendProgress {
         self.is_committing.store(true, Ordering::Relaxed);
         *self.commit_began.lock() = Some(Instant::now());
         self.set_awaited_by_entry(false);
-        self.backlog_bytes.swap(0, Ordering::Relaxed) > DATABASE_BACKLOG_BYTES_MAX
+        self.backlog_bytes.swap(0, Ordering::Relaxed) > self.backlog_bytes_max
     }
 
     /// How long the current commit has been running; `None` if no commit is running.
@@ -315,7 +315,7 @@ mod tests {
 
     #[test]
     fn a_commit_is_due_before_writes_wait_whatever_the_interval() {
-        let progress = BackendProgress::new(CommitSchedule::new(Duration::from_secs(3_600), usize::MAX));
+        let progress = BackendProgress::new(CommitSchedule::new(Duration::from_secs(3_600), usize::MAX), 64 << 20);
         for (bytes, is_due) in [(32 << 20, false), ((32 << 20) + 1, true)] {
             progress.record_backlog(1_000, bytes - 64_000);
             assert_eq!(progress.wait_for_work(Duration::ZERO), is_due);

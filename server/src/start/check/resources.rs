@@ -137,7 +137,7 @@ fn report_memory(limit: u64, budget: u64, sizes: Option<Sizes>, findings: &mut F
     };
     let values = budget.min(sizes.record_bytes);
     let text = format!("{available}; keys take up to {}, values up to {}", size(sizes.index_bytes), size(values));
-    if sizes.index_bytes > limit {
+    if sizes.index_bytes > (memory::MemoryPlan { limit }).index_max() {
         findings.warn(format!("{text}: allow more memory, or compact first"));
     } else if sizes.index_bytes.saturating_add(values) > limit {
         findings.warn(format!("{text}: allow more memory, or lower --value-budget-bytes"));

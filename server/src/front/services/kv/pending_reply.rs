@@ -9,8 +9,9 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::store_reply::{ReplyOwner, StoreReply, break_off};
 use crate::front::thread::{on_reader_pool, timed_read};
-use crate::front::transport::{Charge, Status, begin_frame, finish_head};
+use crate::front::transport::{Status, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
+use crate::memory::Charge;
 
 /// Reads and sends a reply: a short one immediately, others in their own task.
 pub fn answer(reply: StoreReply, mut pending: PendingReply) {
@@ -21,17 +22,24 @@ pub fn answer(reply: StoreReply, mut pending: PendingReply) {
         Ok(progress) => progress,
         Err(error) => return reply.fail_to_read(&error),
     };
+    if !reply.has_room(pending.held_bytes()) {
+        pending.restart();
+        return answer_later(reply, pending, Progress::More);
+    }
     let revision = pending.revision();
     match pending.into_short_reply() {
         Ok(short) => reply.send(revision, &short),
-        Err(pending) => {
-            let held = reply.count(pending.held_bytes());
-            tokio::task::spawn_local(finish(reply, pending, progress, held));
-        }
+        Err(pending) => answer_later(reply, pending, progress),
     }
 }
 
-async fn finish(reply: StoreReply, pending: PendingReply, progress: Progress, held: Charge) {
+/// Reads and sends a reply in a task of its own.
+pub fn answer_later(reply: StoreReply, pending: PendingReply, progress: Progress) {
+    let held = reply.count_first_slice(pending.held_bytes());
+    tokio::task::spawn_local(finish(reply, pending, progress, held));
+}
+
+async fn finish(reply: StoreReply, pending: PendingReply, progress: Progress, held: [Charge; 2]) {
     let permit = reply.turn().await;
     // Its own bytes are no reason to refuse a reply.
     drop(held);
@@ -53,18 +61,18 @@ pub async fn read_and_send(
         Ok(None) => return,
         Err(status) => return reply.fail(status),
     };
-    let mut held = reply.count(pending.held_bytes());
-    if reply.respond.account().is_full() {
-        pending.forget_partial_result();
-        held.set(pending.held_bytes());
+    if reply.respond.account().is_at_cap() || !reply.has_room(pending.held_bytes() - pending.sort_bytes()) {
+        pending.forget_results();
     }
+    let _sort = reply.count(pending.held_bytes() - pending.kept_bytes());
+    let kept_bytes = pending.kept_bytes();
     drop(permit);
     let revision = pending.revision();
     match pending.into_short_reply() {
         Ok(short) => reply.send(revision, &short),
         Err(pending) => {
             let pieces = pending.into_pieces(&reply.context.core.header(revision));
-            stream(reply, pieces).await;
+            stream(reply, pieces, kept_bytes).await;
         }
     }
 }
@@ -99,10 +107,10 @@ async fn read(
 }
 
 /// Streams a long reply at the client's pace. If it does not have the announced length, the stream is reset.
-async fn stream(reply: StoreReply, mut pieces: ReplyPieces) {
+async fn stream(reply: StoreReply, mut pieces: ReplyPieces, kept_bytes: usize) {
     let message_bytes = pieces.bytes();
     let is_read_only = matches!(reply.owner, ReplyOwner::ReadOnly(_));
-    let Some((mut streamed, mut stream)) = reply.stream(message_bytes) else { return };
+    let Some((mut streamed, mut stream)) = reply.stream(message_bytes, kept_bytes) else { return };
     let mut piece = finish_head(begin_frame(0), message_bytes);
     let mut progress = Progress::More;
     loop {
@@ -112,14 +120,16 @@ async fn stream(reply: StoreReply, mut pieces: ReplyPieces) {
         if progress == Progress::Done {
             break;
         }
+        // Even a slice from memory may be one large value.
+        if !streamed.reserve(&mut stream, BACKEND_SLICE_BYTES).await {
+            return;
+        }
         let advanced = if progress == Progress::NeedsBackend {
-            streamed.reserve(BACKEND_SLICE_BYTES).await;
             let read = on_reader_pool(move || (pieces.advance(BACKEND_SLICE_BYTES, true), pieces)).await;
             let Ok((advanced, rest)) = read else { return stream.reset() };
             pieces = rest;
             advanced
         } else {
-            streamed.reserve(RANGE_SLICE_BYTES).await;
             pieces.advance(RANGE_SLICE_BYTES, false)
         };
         progress = match advanced {

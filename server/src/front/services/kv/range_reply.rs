@@ -12,8 +12,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::pending_reply;
 use super::store_reply::{StoreReply, break_off};
 use crate::front::thread::{StreamedCall, on_reader_pool, read_status, timed_read};
-use crate::front::transport::{Charge, HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
+use crate::front::transport::{HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES};
+use crate::memory::Charge;
 
 pub fn answer(reply: StoreReply, request: &RangeRequest) {
     let cursor = match reply.context.core.reader.range(request) {
@@ -45,13 +46,21 @@ fn advance(reply: StoreReply, request: &RangeRequest, mut cursor: RangeCursor, p
         return reply.fail(EtcdError::RequestTooManyRequests.into());
     }
     match cursor.advance(RANGE_SLICE_BYTES) {
+        Ok(_) if !reply.has_room(cursor.encoded_len()) => answer_in_turn(reply, request.clone()),
         Ok(Progress::Done) => reply.send_range(Vec::new(), cursor.finish()),
         Ok(progress) => {
-            let first_slice = reply.count(cursor.encoded_len() + cursor.sort_peak_bytes());
+            let first_slice = reply.count_first_slice(cursor.encoded_len() + cursor.sort_peak_bytes());
             tokio::task::spawn_local(finish(reply, request.clone(), cursor, progress, permit, first_slice));
         }
         Err(error) => reply.fail_to_read(&error),
     }
+}
+
+/// Begins a range again whose reply has found no room.
+#[cold]
+fn answer_in_turn(reply: StoreReply, request: RangeRequest) {
+    let pending = reply.context.core.reader.pending_range(request);
+    pending_reply::answer_later(reply, pending, Progress::More);
 }
 
 /// Answers a range that takes more than one slice: streams it if its length can be computed in advance, otherwise
@@ -62,7 +71,7 @@ async fn finish(
     cursor: RangeCursor,
     progress: Progress,
     permit: Option<OwnedSemaphorePermit>,
-    first_slice: Charge,
+    first_slice: [Charge; 2],
 ) {
     // A waiting range holds only one slice in memory. If all ran at once, each would hold most of its reply, and one
     // round of slices would take seconds.
@@ -74,11 +83,13 @@ async fn finish(
     if let (Progress::More, Some(rest)) = (progress, cursor.measure_rest())
         && let Some(rest_bytes) = measure(&mut reply, rest).await
     {
-        drop(permit);
+        drop((permit, first_slice));
         return stream(reply, cursor, rest_bytes).await;
     }
 
-    match collect_range(&mut reply, cursor, progress, first_slice).await {
+    drop(first_slice);
+    match collect_range(&mut reply, cursor, progress).await {
+        Ok(Collected::NoRoom) => answer_in_turn(reply, request),
         Ok(Collected::Whole(pieces, last)) => reply.send_range(pieces.into_iter().map(Bytes::from).collect(), last),
         Ok(Collected::TooLong(pieces, cursor)) => {
             let pending = PendingReply::of_range(cursor, pieces, request);
@@ -108,7 +119,7 @@ async fn stream(reply: StoreReply, mut cursor: RangeCursor, rest_bytes: usize) {
     let mut head = begin_frame(64);
     reply.context.core.header(cursor.revision()).encode_field(&mut head);
     let message_bytes = head.len() - HEAD_BYTES + first.len() + rest_bytes;
-    let Some((mut streamed, mut stream)) = reply.stream(message_bytes) else { return };
+    let Some((mut streamed, mut stream)) = reply.stream(message_bytes, first.len()) else { return };
     for piece in [finish_head(head, message_bytes), Bytes::from(first)] {
         if !streamed.send(&mut stream, piece).await {
             return;
@@ -118,14 +129,16 @@ async fn stream(reply: StoreReply, mut cursor: RangeCursor, rest_bytes: usize) {
     let mut progress = Progress::More;
     loop {
         // A value that was in memory when the reply was measured may have been overwritten since.
-        let advanced = if progress == Progress::NeedsBackend {
-            streamed.reserve(BACKEND_SLICE_BYTES).await;
+        let needs_backend = progress == Progress::NeedsBackend;
+        if !streamed.reserve(&mut stream, if needs_backend { BACKEND_SLICE_BYTES } else { RANGE_SLICE_BYTES }).await {
+            return;
+        }
+        let advanced = if needs_backend {
             let read = on_reader_pool(move || (cursor.advance_slice_with_backend(BACKEND_SLICE_BYTES), cursor)).await;
             let Ok((advanced, rest)) = read else { return stream.reset() };
             cursor = rest;
             advanced
         } else {
-            streamed.reserve(RANGE_SLICE_BYTES).await;
             cursor.advance(RANGE_SLICE_BYTES)
         };
 
@@ -162,18 +175,19 @@ enum Collected {
     /// The encoded keys of the first slices, and the rest of the reply.
     Whole(Vec<Vec<u8>>, RangeReply),
     TooLong(Vec<Vec<u8>>, RangeCursor),
+    NoRoom,
     /// The client has gone.
     Abandoned,
 }
 
 /// Reads the rest of a range in slices, so that other requests of the thread run in between. Values that are not in
-/// memory are read on the reader pool. `held` counts the memory meanwhile.
+/// memory are read on the reader pool.
 async fn collect_range(
     reply: &mut StoreReply,
     mut cursor: RangeCursor,
     mut progress: Progress,
-    mut held: Charge,
 ) -> Result<Collected, Status> {
+    let mut held = reply.count(0);
     let mut pieces = Vec::new();
     let mut pieces_bytes = 0;
     while reply.should_continue(cursor.sort_value_bytes().max(pieces_bytes + cursor.encoded_len()))? {
@@ -181,8 +195,11 @@ async fn collect_range(
         held.set(reply_bytes + cursor.sort_peak_bytes());
         reply.check_sort(&held, cursor.sort_peak_bytes())?;
 
-        let bytes_max = if reply.respond.account().is_full() { RANGE_SLICE_BYTES } else { COLLECTED_RANGE_BYTES_MAX };
+        let has_room = reply.has_room(reply_bytes);
+        let may_grow = has_room && !reply.respond.account().is_at_cap();
+        let bytes_max = if may_grow { COLLECTED_RANGE_BYTES_MAX } else { RANGE_SLICE_BYTES };
         match progress {
+            Progress::Done if !has_room => return Ok(Collected::NoRoom),
             Progress::Done => return Ok(Collected::Whole(pieces, cursor.finish())),
             _ if reply_bytes > bytes_max => {
                 return Ok(Collected::TooLong(pieces, cursor));

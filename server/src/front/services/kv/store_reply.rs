@@ -11,10 +11,10 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::front::thread::{CallContext, StreamedCall, read_status};
 use crate::front::transport::{
-    Call, Charge, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame, finish_head,
-    frame_of_reply,
+    Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame, finish_head, frame_of_reply,
 };
-use crate::limits::{SMALL_SORT_BYTES_MAX, SPLIT_REPLY_BYTES_MIN};
+use crate::limits::{SMALL_SORT_BYTES_MAX, SPLIT_REPLY_BYTES_MIN, WAITING_CALL_BYTES};
+use crate::memory::{Charge, Pool, Purpose};
 
 /// A call whose reply is being read.
 pub struct StoreReply {
@@ -52,26 +52,41 @@ impl StoreReply {
         Ok(true)
     }
 
-    /// Counts what was read for a long reply as buffered for its client.
+    /// Whether this much of a reply may be in memory until its client reads it. Otherwise the reply is only measured,
+    /// and is read again in its turn.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.respond.account().has_room(Pool::Memory, bytes)
+    }
+
+    /// Counts what was read for a reply that is not sent yet.
     pub fn count(&self, bytes: usize) -> Charge {
-        Charge::new(self.respond.account(), bytes)
+        self.respond.account().charge(Purpose::Call, bytes)
+    }
+
+    /// Counts a call that waits for its [`Self::turn`], with what [`Self::has_room`] has let it keep.
+    pub fn count_first_slice(&self, bytes: usize) -> [Charge; 2] {
+        [self.count(WAITING_CALL_BYTES), self.respond.account().charge(Purpose::Served, bytes)]
     }
 
     /// Ends a sort for which there is no room. Unlike other reads, it cannot go on with less memory. `held` counts
     /// all memory of the call, including `sort_bytes`.
     pub fn check_sort(&self, held: &Charge, sort_bytes: usize) -> Result<(), Status> {
-        let account = self.respond.account();
-        if sort_bytes <= SMALL_SORT_BYTES_MAX || !account.is_full() {
+        if sort_bytes <= SMALL_SORT_BYTES_MAX {
             return Ok(());
         }
+        let budget = self.respond.account().budget();
+        let bytes_max = budget.capacity() / 5 * 3;
+        let is_short = budget.call_bytes().saturating_sub(budget.granted(Pool::Memory) / 2) > bytes_max;
 
         // "Too many requests" invites a retry. So a sort gets that error only if other calls hold much memory, which
         // they will free.
-        if self.is_overloaded() && held.has_rivals() {
+        let is_read_only = matches!(self.owner, ReplyOwner::ReadOnly(_));
+        if (self.is_overloaded() && held.are_others_at_cap())
+            || (is_read_only && is_short && held.bytes() <= bytes_max / 2)
+        {
             return Err(EtcdError::RequestTooManyRequests.into());
         }
-        if account.is_member_full() {
-            let bytes_max = account.member_bytes_max();
+        if is_short {
             let text =
                 format!("this sort and other calls need more than {bytes_max} bytes; use a smaller range or limit");
             return Err(Status::new(Code::ResourceExhausted, text));
@@ -118,8 +133,9 @@ impl StoreReply {
         self.context.replies.finish_pieces(self.owner.method(), self.respond, pieces);
     }
 
-    /// Begins a reply that is sent at the client's pace. `None` if the call has ended instead.
-    pub fn stream(mut self, message_bytes: usize) -> Option<(StreamedCall, StreamResponder)> {
+    /// Begins a reply that is sent at the client's pace. `kept_bytes` of it are in memory already. `None` if the call has
+    /// ended instead.
+    pub fn stream(mut self, message_bytes: usize, kept_bytes: usize) -> Option<(StreamedCall, StreamResponder)> {
         if let Err(status) = self.check_auth_revision().and_then(|()| check_size(message_bytes)) {
             self.fail(status);
             return None;
@@ -128,8 +144,9 @@ impl StoreReply {
             ReplyOwner::ReadOnly(call) => call.deadline,
             ReplyOwner::AppliedEntry { .. } => None,
         };
-        let streamed =
+        let mut streamed =
             self.context.replies.begin_streamed(self.owner.method(), deadline, &mut self.respond, message_bytes);
+        streamed.slice.set(kept_bytes);
         Some((streamed, self.respond.stream()?))
     }
 

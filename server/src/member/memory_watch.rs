@@ -1,0 +1,59 @@
+//! The thread that keeps the member's memory budget current, and looks after its space.
+
+use std::time::Instant;
+
+use kvorum_config::memory::{MemoryPlan, anonymous_bytes};
+use kvorum_peer::Dialer;
+
+use super::core::Core;
+use super::defragmentation::Defragmentation;
+use super::outlook::MEASURING_INTERVAL;
+use super::reclaim;
+use crate::limits::MEMORY_CHECK_INTERVAL;
+use crate::memory::Measurement;
+
+/// Runs until the member stops.
+pub fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
+    let work = async { tokio::join!(keep_measuring(core), reclaim::run(core, defragmentation, dialer)) };
+    if let Err(error) = core.lifecycle.block_on(work)
+        && !core.is_stopping()
+    {
+        core.fail(format!("cannot start the thread that watches the memory: {error}"));
+    }
+}
+
+async fn keep_measuring(core: &Core) {
+    loop {
+        // The limit can change, as when a pod is resized. Reading it takes several files.
+        let plan = MemoryPlan::of_this_process();
+        let read_at = Instant::now();
+        while read_at.elapsed() < MEASURING_INTERVAL {
+            measure(core, plan);
+            tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+        }
+    }
+}
+
+fn measure(core: &Core, plan: MemoryPlan) {
+    let Core { budget, metrics, reader, .. } = core;
+    let measured = Measurement {
+        store: reader.resident(),
+        connections: core.records.activity.connections(),
+        watchers: core.publisher.statistics().watchers.unsigned_abs(),
+        anonymous_bytes: anonymous_bytes().unwrap_or(0),
+    };
+    budget.record_store(measured.store);
+    budget.update(plan, &measured);
+    reader.set_value_budget(plan.values(measured.fixed_bytes()).min(core.config.store.value_budget_bytes));
+
+    for (gauge, value) in [
+        (&metrics.memory_limit_bytes, plan.limit),
+        (&metrics.memory_index_bytes, measured.store.index_bytes),
+        (&metrics.memory_index_limit_bytes, plan.index_max()),
+        (&metrics.memory_values_bytes, measured.store.value_bytes),
+        (&metrics.memory_calls_bytes, budget.call_bytes() as u64),
+        (&metrics.memory_waiting_calls, budget.reports().map(|report| report.waiting_calls as u64).sum()),
+    ] {
+        gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+    }
+}

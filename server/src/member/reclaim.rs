@@ -1,0 +1,188 @@
+//! Makes room before the quota or the memory would stop writes, and raises the NOSPACE alarm if that fails.
+//!
+//! With `--auto-reclaim`, a member compacts the older half of the history whenever writes have used half of the room
+//! that the last compaction left. The history then takes between one and two thirds of what the live data leave free.
+//! Every member judges its own room, so the smallest decides. If several propose a compaction at once, they have all
+//! halved the same history.
+
+use std::time::Duration;
+
+use kvorum_api::EtcdError;
+use kvorum_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
+use kvorum_peer::Dialer;
+use kvorum_telemetry::progress::TaskKind;
+use kvorum_telemetry::unix_now;
+
+use super::archive_tap::LAG_MAX;
+use super::core::Core;
+use super::defragmentation::Defragmentation;
+use super::quota_alarm::own_alarm;
+use super::quota_recovery::has_space_and_memory;
+use super::reports;
+use crate::limits::MEMORY_CHECK_INTERVAL;
+
+/// Less free space than this is not worth a defragmentation.
+const SHRUNK_BYTES_MIN: u64 = 32 << 20;
+
+/// The members take turns of this length, by the time of day, at whose beginning one of them may start to shrink.
+const SHRINK_TURN: Duration = Duration::from_secs(5);
+
+/// How long a member waits after it has shrunk its file, or failed to.
+const SHRINK_PAUSE: Duration = Duration::from_secs(600);
+
+/// Runs until it is dropped.
+pub async fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
+    if core.config.store.auto_reclaim {
+        tokio::join!(guard(core), compact_ahead(core), shrink_in_turns(core, defragmentation, dialer));
+    } else {
+        guard(core).await;
+    }
+}
+
+/// Compacts, as far as this member may, until a write of this cost fits. Returns whether it does.
+pub async fn make_room(core: &Core, cost: u64) -> bool {
+    let can_fit = core.config.store.quota_backend_bytes.is_none_or(|quota| cost < quota);
+    let is_short = || !core.has_room(cost) && (core.config.store.auto_reclaim || core.is_index_full());
+    let compacting = async { while can_fit && is_short() && compact_if(core, is_short).await {} };
+    drop(tokio::time::timeout(core.config.request_timeout, compacting).await);
+    core.has_room(cost)
+}
+
+/// Raises the alarm when writes through other members have filled this voter. Without `--auto-reclaim`, the store reports
+/// that for the quota, to [`super::quota_recheck`].
+async fn guard(core: &Core) {
+    loop {
+        tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+        let is_full = core.is_index_full() || (core.config.store.auto_reclaim && !core.has_room(1));
+        if !is_full || !is_voter(core) || has_alarm(core) {
+            continue;
+        }
+
+        // The other members keep accepting writes while this one makes room.
+        let plan = core.budget.plan();
+        let index_max = core.budget.index_bytes() + plan.calls_min() / 2;
+        let overrun = async {
+            while core.budget.index_bytes() < index_max.max(plan.index_max()) {
+                tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+            }
+        };
+        let has_room = tokio::select! {
+            has_room = make_room(core, 1) => has_room,
+            () = overrun => false,
+        };
+        if !has_room && let Err(error) = core.propose(core.no_space_request()).await {
+            tracing::warn!(error = %error, "failed to raise alarm");
+        }
+    }
+}
+
+async fn compact_ahead(core: &Core) {
+    let mut compactions = core.backend.compactions_finished();
+    let mut used_after_compaction = 0.0;
+    loop {
+        tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+        let finished = core.backend.compactions_finished();
+        if std::mem::replace(&mut compactions, finished) != finished {
+            used_after_compaction = used_share(core);
+        }
+
+        let is_due = || {
+            let is_stopped = has_alarm(core) && core.quota_alarm.is_requested() && !has_space_and_memory(core, 0);
+            (is_stopped || used_share(core) > f64::midpoint(used_after_compaction, 1.0)) && is_voter(core)
+        };
+        if is_due() {
+            compact_if(core, is_due).await;
+        }
+    }
+}
+
+/// How much is used of the quota or of the index's memory, whichever is fuller.
+fn used_share(core: &Core) -> f64 {
+    let of_quota = core.config.store.quota_backend_bytes.map(|quota| core.backend.in_use_bytes() as f64 / quota as f64);
+    of_quota.unwrap_or(0.0).max(core.budget.index_bytes() as f64 / core.budget.plan().index_max() as f64)
+}
+
+/// Takes one step towards more room, if that is still needed once other tasks have taken theirs. Returns false if no
+/// step can help.
+async fn compact_if(core: &Core, is_needed: impl Fn() -> bool) -> bool {
+    let _alone = core.quota_alarm.reclaiming.lock().await;
+    let finish = async || core.backend.wait_for_compaction(|| core.is_stopping()).await.is_ok();
+    if !is_needed() {
+        return true;
+    }
+    if core.backend.compactions_finished() < core.backend.compactions_scheduled() {
+        return finish().await;
+    }
+
+    let (oldest, newest) = (core.reader.compact_revision().max(0), core.reader.revision());
+    let mut revision = match core.config.store.auto_reclaim {
+        _ if oldest == newest => return false,
+        true => (oldest + 1).midpoint(newest),
+        // The operator has compacted to a large deletion. Only one more revision frees its keys.
+        false if core.budget.lasting_index_bytes() < core.budget.plan().index_max() / 10 * 9 => oldest + 1,
+        false => return false,
+    };
+    if let Some(archive) = &core.archive {
+        let status = archive.status();
+        revision = revision.min(status.archived.map_or(0, |point| point.revision));
+        if revision <= oldest {
+            let is_working = status.lag < LAG_MAX;
+            if is_working {
+                tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+            }
+            return is_working;
+        }
+    }
+
+    let compaction = Some(CompactionRequest { revision, physical: false });
+    match core.propose(InternalRaftRequest { compaction, ..InternalRaftRequest::default() }).await {
+        Ok(_) => tracing::info!(
+            previous_compact_revision = oldest,
+            compact_revision = revision,
+            current_revision = newest,
+            "compacted the oldest history to make room for writes"
+        ),
+        Err(EtcdError::Compacted) => {}
+        Err(error) => {
+            tracing::warn!(revision, %error, "failed to compact the oldest history");
+            return false;
+        }
+    }
+    finish().await
+}
+
+/// Defragments when three quarters of the file are free, which the rise and fall of the history alone does not cause.
+async fn shrink_in_turns(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
+    let turn_milliseconds = SHRINK_TURN.as_millis() as u64;
+    loop {
+        let now = unix_now().unsigned_abs();
+        let turn = now / turn_milliseconds + 1;
+        tokio::time::sleep(Duration::from_millis(turn * turn_milliseconds - now)).await;
+
+        let members = core.reader.members();
+        let whose_turn = members.members.keys().nth(turn as usize % members.members.len().max(1));
+        let free_bytes = core.backend.total_bytes().saturating_sub(core.backend.in_use_bytes());
+        if whose_turn != Some(&core.config.member_id)
+            || free_bytes < SHRUNK_BYTES_MIN.max(core.backend.file_bytes() / 4 * 3)
+        {
+            continue;
+        }
+
+        let mut all = Vec::new();
+        reports::complete(core, dialer, &mut all).await;
+        if all.iter().flat_map(|report| &report.tasks).all(|task| task.kind() != TaskKind::Defragmenting) {
+            // The defragmentation logs its result.
+            drop(defragmentation.run().await);
+            tokio::time::sleep(SHRINK_PAUSE).await;
+        }
+    }
+}
+
+/// A learner imposes nothing on its cluster.
+fn is_voter(core: &Core) -> bool {
+    core.reader.members().members.get(&core.config.member_id).is_some_and(|member| !member.is_learner)
+}
+
+fn has_alarm(core: &Core) -> bool {
+    core.reader.alarms().contains(&own_alarm(core.config.member_id))
+}

@@ -1,0 +1,15 @@
+//! The member's memory budget, for which calls wait in turns. Nothing here knows what a call does.
+//!
+//! - [`budget`] adds up what the member holds, and says what is left.
+//! - [`account`] counts what one connection holds, and decides whether it may take more.
+//! - [`ledger`] belongs to one connection thread. It passes the thread's totals on in blocks, so that a small call
+//!   touches no shared counter.
+
+mod account;
+mod budget;
+mod ledger;
+#[cfg(test)]
+mod tests;
+
+pub use account::{Account, Accounts, Charge, Grant};
+pub use budget::{Budget, Measurement, Pool, Purpose};

@@ -1,0 +1,318 @@
+//! What one connection holds, and when it may take more.
+//!
+//! One rule keeps connections from starving each other: **the less is free, the less a connection may hold**. A lone
+//! flood gets two thirds of a pool, and ten floods leave a twentieth free, so a quiet client finds room at once. Only
+//! when very many connections want one large item each does the pool run out, and they take turns.
+//!
+//! A call is refused only if even waiting would take too much memory.
+
+use std::cell::{Cell, RefCell};
+use std::net::{IpAddr, SocketAddr};
+use std::pin::{Pin, pin};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::task::AtomicWaker;
+use kvorum_base::fair_queue::{Choice, FairQueue};
+use kvorum_config::limits::BufferLimits;
+use tokio::sync::{Notify, oneshot};
+
+use super::budget::{Budget, Pool, Purpose, ThreadReport, call_bytes};
+use super::ledger::{Counts, Ledger};
+use crate::limits::{LARGE_MESSAGE_BYTES_MIN, SMALL_HOLDING_BYTES, STALL_TIME_MAX, WAITING_CALL_BYTES};
+
+/// The accounts of one connection thread, and their calls that wait for a grant.
+pub struct Accounts {
+    ledger: Ledger,
+    thread: usize,
+    limits: BufferLimits,
+    queues: RefCell<[FairQueue<Option<IpAddr>, Waiter>; 2]>,
+    /// For each pool, whether calls wait for it.
+    is_awaited: [Cell<bool>; 2],
+    /// For each pool, whether the call whose turn it is waits for what other connections hold.
+    is_starved: [Cell<bool>; 2],
+    changed: Notify,
+    /// Signals that calls on some thread are starved.
+    scarcity: Notify,
+    largest: RefCell<Weak<Account>>,
+}
+
+struct Waiter {
+    account: Weak<Account>,
+    bytes: usize,
+    grant: oneshot::Sender<Charge>,
+}
+
+impl Accounts {
+    pub fn new(budget: &Arc<Budget>, thread: usize, limits: BufferLimits) -> Rc<Self> {
+        let ledger = Ledger::new(Arc::clone(budget));
+        let (queues, is_awaited, is_starved, changed, scarcity, largest) = Default::default();
+        Rc::new(Self { ledger, thread, limits, queues, is_awaited, is_starved, changed, scarcity, largest })
+    }
+
+    /// Opens the account of a new connection.
+    pub fn open(self: &Rc<Self>, client: Option<SocketAddr>) -> Rc<Account> {
+        let stream_window = self.ledger.budget.plan().stream_window();
+        let (held, moved_bytes, paused_streams, connection) = Default::default();
+        Rc::new(Account { all: Rc::clone(self), client, stream_window, held, moved_bytes, paused_streams, connection })
+    }
+
+    /// Gives the waiting calls their grants, for as long as the thread runs.
+    pub async fn serve(self: Rc<Self>) {
+        loop {
+            let changed_elsewhere = pin!(self.ledger.budget.changed.notified());
+            Pool::ALL.into_iter().for_each(|pool| self.grant_in_turns(pool));
+            tokio::select! {
+                () = self.changed.notified() => {}
+                () = changed_elsewhere, if self.is_awaited.iter().any(Cell::get) => {}
+            }
+        }
+    }
+
+    /// Forgets calls that have given up, and tells the member who holds memory and how many wait. Call it regularly.
+    pub fn report(&self) {
+        let mut queues = self.queues.borrow_mut();
+        queues.iter_mut().for_each(|queue| queue.retain(|waiter| !waiter.grant.is_closed()));
+
+        let budget = &self.ledger.budget;
+        *budget.reports[self.thread].lock() = ThreadReport {
+            bytes: self.bytes(),
+            waiting_calls: queues.iter().map(FairQueue::len).sum(),
+            is_starved: self.is_starved[Pool::Memory as usize].get(),
+            holder: self.largest.borrow().upgrade().map_or((0, None), |largest| (largest.bytes(), largest.client)),
+        };
+        if budget.is_starved() {
+            self.scarcity.notify_waiters();
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        call_bytes(self.ledger.held.get())
+    }
+
+    fn grant_in_turns(&self, pool: Pool) {
+        let is_starved = &self.is_starved[pool as usize];
+        let choose = |waiter: &Waiter| {
+            let account = waiter.account.upgrade().filter(|_| !waiter.grant.is_closed());
+            let choice = account.map_or(Choice::Take, |account| account.judge(pool, waiter.bytes));
+            is_starved.set(choice == Choice::Wait);
+            choice
+        };
+
+        let queue = &mut self.queues.borrow_mut()[pool as usize];
+        is_starved.set(false);
+        while let Some(Waiter { account, bytes, grant }) = queue.take(choose) {
+            // If the call has given up, its grant is freed again.
+            drop(account.upgrade().map(|account| grant.send(account.charge(pool.purpose(), bytes))));
+        }
+        self.is_awaited[pool as usize].set(!queue.is_empty());
+    }
+}
+
+pub struct Account {
+    all: Rc<Accounts>,
+    client: Option<SocketAddr>,
+    /// How much of a request the client may send without a grant.
+    pub stream_window: u32,
+    held: Counts,
+    /// How much the client has sent of large requests, and read of replies.
+    moved_bytes: Cell<usize>,
+    /// The requests that are not read because they wait for a grant.
+    paused_streams: Cell<u32>,
+    connection: AtomicWaker,
+}
+
+impl Account {
+    /// Counts memory that is taken already.
+    pub fn charge(self: &Rc<Self>, purpose: Purpose, bytes: usize) -> Charge {
+        let mut charge = Charge { account: Rc::clone(self), purpose, bytes: 0 };
+        charge.set(bytes);
+        charge
+    }
+
+    /// Whether the connection may take `bytes` of a pool without waiting.
+    #[inline]
+    pub fn has_room(&self, pool: Pool, bytes: usize) -> bool {
+        // Waiting would take more memory than it saves.
+        if pool == Pool::Memory && bytes <= WAITING_CALL_BYTES {
+            return true;
+        }
+        pool.granted(self.held.get()) + bytes <= SMALL_HOLDING_BYTES
+            || (!self.all.is_starved[pool as usize].get() && self.judge(pool, bytes) == Choice::Take)
+    }
+
+    /// Takes `bytes` of a pool, at once or in the connection's turn.
+    pub fn grant(self: &Rc<Self>, pool: Pool, bytes: usize) -> Grant {
+        if self.has_room(pool, bytes) {
+            return Grant::Ready(Some(self.charge(pool.purpose(), bytes)));
+        }
+
+        let (grant, granted) = oneshot::channel();
+        let waiter = Waiter { account: Rc::downgrade(self), bytes, grant };
+        let address = self.client.map(|client| client.ip());
+        self.all.queues.borrow_mut()[pool as usize].push(address, Rc::as_ptr(self).addr(), waiter);
+        self.all.changed.notify_one();
+        Grant::Awaited { granted, _call: self.charge(Purpose::Call, WAITING_CALL_BYTES) }
+    }
+
+    fn judge(&self, pool: Pool, bytes: usize) -> Choice {
+        let budget = self.budget();
+        let room = budget.room(pool);
+        let free = room.saturating_sub(budget.granted(pool));
+        // A part of the room is certain for each thread. So no thread starves, and no item is too large for ever.
+        let has_little = pool.granted(self.all.ledger.held.get()) <= room / (4 * budget.reports.len());
+
+        if pool.granted(self.held.get()) > (2 * free).max(SMALL_HOLDING_BYTES) {
+            Choice::Skip
+        } else if bytes <= free || has_little {
+            Choice::Take
+        } else {
+            Choice::Wait
+        }
+    }
+
+    /// Whether further calls of the connection are refused. A connection that holds little is never refused for what
+    /// others hold.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        let free = || self.budget().capacity().saturating_sub(self.budget().call_bytes());
+        self.is_at_cap() || (self.bytes() >= LARGE_MESSAGE_BYTES_MIN && self.bytes() / 4 > free())
+    }
+
+    /// Whether the connection has reached one of the fixed [`BufferLimits`].
+    pub fn is_at_cap(&self) -> bool {
+        let BufferLimits { connection_bytes, thread_bytes, connection_bytes_floor } = self.all.limits;
+        let cap = match self.all.bytes() {
+            total if total < thread_bytes => connection_bytes,
+            total if total / 2 < thread_bytes => connection_bytes_floor,
+            _ => connection_bytes_floor.min(LARGE_MESSAGE_BYTES_MIN),
+        };
+        self.bytes() >= cap
+    }
+
+    pub fn budget(&self) -> &Budget {
+        &self.all.ledger.budget
+    }
+
+    /// Records that the client has sent or read bytes.
+    #[inline]
+    pub fn record_moved(&self, bytes: usize) {
+        self.moved_bytes.update(|moved| moved.wrapping_add(bytes));
+    }
+
+    /// Completes when the connection must be closed: others wait for its memory, and its client has hardly sent or read
+    /// anything for [`STALL_TIME_MAX`]. Returns how much the transfers hold.
+    pub async fn until_stalled(&self) -> usize {
+        let transfers = || self.held.get()[Purpose::Transfer as usize];
+        loop {
+            self.all.scarcity.notified().await;
+            let (held, moved_before) = (transfers(), self.moved_bytes.get());
+            if held <= SMALL_HOLDING_BYTES {
+                continue;
+            }
+            Box::pin(tokio::time::sleep(STALL_TIME_MAX)).await;
+            let moved = self.moved_bytes.get().wrapping_sub(moved_before);
+            if moved < held.min(transfers()) / 16 && self.budget().is_starved() {
+                return held;
+            }
+        }
+    }
+
+    /// Records that a request has begun or ceased to wait with a full stream window.
+    pub fn record_pause(&self, is_paused: bool) {
+        self.paused_streams.update(|count| if is_paused { count + 1 } else { count - 1 });
+        self.connection.wake();
+    }
+
+    /// How much of HTTP/2's window for the whole connection the waiting requests may occupy. Wakes the task when that
+    /// changes.
+    pub fn paused_window(&self, context: &Context<'_>) -> u32 {
+        self.connection.register(context.waker());
+        self.paused_streams.get().saturating_mul(self.stream_window)
+    }
+
+    fn bytes(&self) -> usize {
+        call_bytes(self.held.get())
+    }
+}
+
+/// A [`Charge`] that may have to wait for its turn.
+pub enum Grant {
+    Ready(Option<Charge>),
+    Awaited { granted: oneshot::Receiver<Charge>, _call: Charge },
+}
+
+impl Future for Grant {
+    type Output = Charge;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Charge> {
+        let charge = match self.get_mut() {
+            Self::Ready(charge) => Poll::Ready(charge.take()),
+            Self::Awaited { granted, .. } => Pin::new(granted).poll(context).map(Result::ok),
+        };
+        charge.map(|charge| charge.expect("a queue keeps each waiting call until it is granted"))
+    }
+}
+
+/// Counts bytes for a connection, until it is dropped.
+pub struct Charge {
+    account: Rc<Account>,
+    purpose: Purpose,
+    bytes: usize,
+}
+
+impl Charge {
+    pub fn account(&self) -> &Rc<Account> {
+        &self.account
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes the number of bytes, without waiting.
+    #[inline]
+    pub fn set(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        if before == bytes {
+            return;
+        }
+        let Account { all, held, .. } = &*self.account;
+        held.resize(self.purpose, before, bytes);
+        if all.ledger.resize(self.purpose, before, bytes) {
+            let mut largest = all.largest.borrow_mut();
+            if largest.upgrade().is_none_or(|largest| largest.bytes() < self.account.bytes()) {
+                *largest = Rc::downgrade(&self.account);
+            }
+        }
+        if bytes < before && all.is_awaited.iter().any(Cell::get) {
+            all.changed.notify_one();
+        }
+    }
+
+    /// Lets other tasks run, and then makes this transfer the grant for the next slice of its reply.
+    ///
+    /// A reply normally keeps its grant. Otherwise a client that reads its replies one after the other could find that
+    /// those which it does not read yet have taken all grants.
+    pub async fn renew(&mut self, bytes: usize) {
+        tokio::task::yield_now().await;
+        let budget = self.account.budget();
+        let is_overdrawn = budget.granted(Pool::Memory) / 3 > budget.room(Pool::Memory) / 2;
+        if bytes > self.bytes || is_overdrawn {
+            self.set(0);
+            *self = self.account.grant(Pool::Memory, bytes).await;
+        }
+    }
+
+    /// Whether the other calls of the thread together have reached the cap of one connection.
+    pub fn are_others_at_cap(&self) -> bool {
+        self.account.all.bytes() - self.bytes >= self.account.all.limits.connection_bytes
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
