@@ -89,6 +89,7 @@ struct Rules {
     /// The last one that matches a pipe applies.
     flows: Vec<(Box<dyn Fn(&Pipe) -> bool + Send + Sync>, Flow)>,
     latency: Duration,
+    shows_closed_ports: bool,
     marker: Option<&'static str>,
     connections: Vec<Weak<Connection>>,
 }
@@ -124,6 +125,12 @@ impl Network {
     /// Delays all bytes by half of this time, in addition to their flow.
     pub fn set_round_trip(&self, round_trip: Duration) {
         lock(&self.shared.rules).latency = round_trip / 2;
+    }
+
+    /// Lets a relay refuse connections while its member does, as a network would. Otherwise it accepts and closes them,
+    /// as a proxy does, and the other members cannot tell that a process has ended.
+    pub fn show_closed_ports(&self) {
+        lock(&self.shared.rules).shows_closed_ports = true;
     }
 
     /// Sets the flow of all present and future pipes that match.
@@ -187,6 +194,7 @@ impl fmt::Debug for Network {
 impl Drop for Network {
     fn drop(&mut self) {
         self.set_where(Flow::Cut, |_| true);
+        lock(&self.shared.rules).shows_closed_ports = false;
         for listener in &self.listeners {
             // This makes `accept` fail.
             rustix::net::shutdown(listener, rustix::net::Shutdown::Both).ok();
@@ -199,7 +207,10 @@ fn accept(listener: &TcpListener, member: usize, target: SocketAddr, shared: &Ar
         let dialer = (0..shared.urls.len()).find(|member| source.ip() == source_address(*member));
         let pipe = |from, to| Pipe { from, to, traffic: Traffic::Other, is_marked: false, opened: Instant::now() };
         let pipes = Mutex::new([pipe(dialer, Some(member)), pipe(Some(member), dialer)]);
-        let Ok(far) = TcpStream::connect(target) else { continue };
+        let Ok(far) = TcpStream::connect(target) else {
+            refuse_until_open(listener, near, target, shared).ok();
+            continue;
+        };
         // Without this option the relay is only slower.
         drop((near.set_nodelay(true), far.set_nodelay(true)));
         let connection = Arc::new(Connection { shared: Arc::clone(shared), sockets: [near, far], pipes });
@@ -210,6 +221,27 @@ fn accept(listener: &TcpListener, member: usize, target: SocketAddr, shared: &Ar
         for direction in [REQUESTS, RESPONSES] {
             let connection = Arc::clone(&connection);
             std::thread::spawn(move || connection.read(direction));
+        }
+    }
+}
+
+/// Closes `near`. With [`Network::show_closed_ports`], also stops listening until the member listens again.
+fn refuse_until_open(listener: &TcpListener, near: TcpStream, target: SocketAddr, shared: &Shared) -> io::Result<()> {
+    if !lock(&shared.rules).shows_closed_ports {
+        return Ok(());
+    }
+    rustix::net::shutdown(listener, rustix::net::Shutdown::Both)?;
+    drop(near);
+
+    loop {
+        std::thread::sleep(Duration::from_millis(10));
+        // Under this lock, the network cannot be dropped between the check and `listen`.
+        let rules = lock(&shared.rules);
+        if !rules.shows_closed_ports {
+            return Ok(());
+        }
+        if TcpStream::connect(target).is_ok() {
+            return Ok(rustix::net::listen(listener, 128)?);
         }
     }
 }

@@ -78,6 +78,7 @@ impl Supervisor {
         if !profile.round_trip.is_zero() || round.has(|event| matches!(event, Event::SlowPeer(_) | Event::DistantPeers))
         {
             operator.cluster.add_network(profile.round_trip)?;
+            operator.cluster.network().show_closed_ports();
         }
 
         let spares = operator.cluster.members.split_off(round.members);
