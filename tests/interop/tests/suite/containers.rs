@@ -28,7 +28,7 @@ fn start_limited(limit: &str, flags: &[&str]) -> Result<Member, String> {
 
 /// The member will start in a mount namespace of its own, after a script that runs in its folder and finds the tools in
 /// `$TOOL`. `None` if the test is skipped.
-fn with_mounts(mut member: Member, script: &str) -> Option<Member> {
+pub fn with_mounts(mut member: Member, script: &str) -> Option<Member> {
     let mut probe = Command::new("unshare");
     probe.args(["--mount", "mount", "-t", "tmpfs", "none"]).arg(member.folder().path());
     tools::or_skip(tools::run(&mut probe).map_err(|error| format!("mounting needs root: {error}")))?;
@@ -157,7 +157,7 @@ async fn the_log_keeps_fewer_segments_instead_of_filling_its_disk() {
 #[tokio::test]
 async fn a_sort_of_more_values_than_fit_into_memory_is_refused() {
     let member = start_limited("-d 500000", &["--value-budget-bytes=0"]).expect("it starts");
-    put_megabytes(&member, 210).await;
+    put_megabytes(&member, 245).await;
     let all = pb::RangeRequest {
         key: "large/".into(),
         range_end: "large0".into(),
@@ -181,25 +181,6 @@ async fn a_sort_of_more_values_than_fit_into_memory_is_refused() {
 
     let page = kv.range(pb::RangeRequest { limit: 3, ..all }).await.expect("a page holds few values");
     assert_eq!(page.into_inner().kvs.len(), 3);
-}
-
-#[tokio::test]
-async fn unread_replies_of_all_connections_fit_into_memory() {
-    let member = start_limited("-d 500000", &["--connection-threads=2"]).expect("it starts");
-    put_megabytes(&member, 8).await;
-    let all = pb::RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
-
-    let clients = [(); 2].map(|()| Client::new(member.url()));
-    let mut unread = Vec::new();
-    let refusal = loop {
-        match clients[unread.len() % 2].kv().range_stream(all.clone()).await {
-            Ok(stream) => unread.push(stream),
-            Err(refusal) => break refusal,
-        }
-    };
-    assert_eq!(refusal.message(), TOO_MANY);
-    assert!(unread.len() >= 90, "only {} replies were begun", unread.len());
-    assert_eq!(member.client().get("large/0").await.map(|value| value.len()), Some(MEGABYTE));
 }
 
 fn txn_of(operations: impl Iterator<Item = pb::request_op::Request>) -> pb::TxnRequest {

@@ -30,6 +30,7 @@ mod tls;
 mod certificates;
 mod containers;
 mod machines;
+mod memory;
 mod networks;
 mod settings;
 

@@ -1,0 +1,245 @@
+//! A member stays within its memory, and lets calls wait instead of refusing them.
+//!
+//! The members here see a control group that is only a folder, and the tests watch their anonymous memory. So the tests
+//! need no right to make real groups, and a failure tells how much a member took.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kvorum_api::EtcdError;
+use kvorum_api::etcdserverpb as pb;
+use kvorum_testkit::client::{key_range, put, watch_all, whole_range};
+use kvorum_testkit::process::{Cluster, Member, Program, STABLE_LEADER};
+use kvorum_testkit::wait::{until, until_value};
+use kvorum_testkit::{Client, command, http, tools, usage};
+use tonic::transport::Endpoint;
+
+use crate::containers::with_mounts;
+
+const MEGABYTE: usize = 1_000_000;
+
+/// Half of what the manual asks for, so that the tests need less data.
+const LIMIT_MIB: u64 = 128;
+
+/// The timeout of requests follows that of elections.
+const FLAGS: [&str; 3] = ["--unsafe-no-fsync", "--connection-threads=2", "--election-timeout=20000"];
+
+fn set_limit(member: &Member, mebibytes: u64) {
+    std::fs::create_dir_all(member.folder().join("group")).expect("it can be created");
+    std::fs::write(member.folder().join("group/memory.max"), (mebibytes << 20).to_string()).expect("it can be written");
+}
+
+fn limited(member: Member) -> Option<Member> {
+    set_limit(&member, LIMIT_MIB);
+    with_mounts(member, "for group in $(findmnt -nl -t cgroup,cgroup2 -o TARGET); do mount --bind group $group; done")
+}
+
+fn start() -> Option<(Member, Peak)> {
+    let mut member = limited(Member::prepare(&tools::server_under_test(), &FLAGS))?;
+    member.restart().expect("the member starts");
+    let peak = Peak::of(&member);
+    Some((member, peak))
+}
+
+/// The most anonymous memory that a process was seen to have.
+struct Peak(Arc<AtomicU64>);
+
+impl Peak {
+    fn of(member: &Member) -> Self {
+        let (process, peak) = (member.process_id(), Arc::new(AtomicU64::new(0)));
+        let seen = Arc::downgrade(&peak);
+        std::thread::spawn(move || {
+            while let (Some(seen), Ok(memory)) = (seen.upgrade(), usage::memory(process)) {
+                seen.fetch_max(memory.anonymous_bytes, Ordering::Relaxed);
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        });
+        Self(peak)
+    }
+
+    #[track_caller]
+    fn check(&self) {
+        let mebibytes = self.0.load(Ordering::Relaxed) >> 20;
+        assert!((1..LIMIT_MIB).contains(&mebibytes), "the member took {mebibytes} MiB");
+    }
+}
+
+/// Adds long keys until the cluster refuses them.
+async fn fill(client: &Client) {
+    for batch in 0..500 {
+        let key = |number| pb::request_op::Request::RequestPut(put(&format!("{batch}/{number:03000}"), ""));
+        let success = (0..100).map(|number| pb::RequestOp { request: Some(key(number)) }).collect();
+        if let Err(refusal) = client.kv().txn(pb::TxnRequest { success, ..Default::default() }).await {
+            return assert_eq!(refusal.message(), EtcdError::NoSpace.text());
+        }
+    }
+    panic!("150 MB of keys were accepted");
+}
+
+async fn delete_all(client: &Client) -> i64 {
+    let all = pb::DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), prev_kv: false };
+    client.kv().delete_range(all).await.expect("a deletion").into_inner().header.expect("a header").revision
+}
+
+async fn until_writable(client: &Client) {
+    until("the alarm ends", async || client.try_put(put("a", "1")).await).await;
+}
+
+#[tokio::test]
+async fn a_full_member_can_delete_everything_restart_and_fill_up_again() {
+    let Some((mut member, peak)) = start() else { return };
+    fill(&member.client()).await;
+    let revision = delete_all(&member.client()).await;
+    member.kill();
+    peak.check();
+
+    member.launch().expect("the member starts");
+    usage::wait_for_own_memory(member.process_id());
+    let peak = Peak::of(&member);
+    member.wait_until_ready(kvorum_testkit::wait::LONG).expect("the member starts");
+    let client = Client::new(member.url());
+    client.compact(revision, true).await.expect("a compaction");
+    until_writable(&client).await;
+    fill(&client).await;
+    assert!(client.status().await.header.expect("a header").revision > revision * 3 / 2);
+    peak.check();
+}
+
+#[tokio::test]
+async fn the_smallest_voter_stops_writes_until_it_gets_more_memory() {
+    let program = Program::new("m", &tools::server_under_test());
+    let mut cluster = Cluster::prepare_all(&[&program; 2], vec![FLAGS[0].to_owned(), STABLE_LEADER.to_owned()]);
+    let Some(small) = limited(cluster.members.remove(1)) else { return };
+    cluster.members.push(small);
+    cluster.start_together().expect("the members start");
+    let peak = Peak::of(&cluster.members[1]);
+
+    fill(&cluster.client(0)).await;
+    let why = || {
+        let mut why = command::kvorumctl();
+        why.args(["--endpoints", cluster.members[0].url(), "why"]);
+        command::finish(why, "").output.split_whitespace().collect::<Vec<_>>().join(" ")
+    };
+    until_value("why names the memory", why, |said| said.contains("Or allow m-2 more memory")).await;
+    peak.check();
+
+    set_limit(&cluster.members[1], 2 * LIMIT_MIB);
+    until_writable(&cluster.client(0)).await;
+}
+
+#[tokio::test]
+async fn a_burst_of_more_writes_than_fit_into_memory_is_served() {
+    let Some((member, peak)) = start() else { return };
+    let request = put("large", vec![b'v'; MEGABYTE]);
+    for connections in [1, 150] {
+        let clients = Vec::from_iter((0..connections).map(|_| Client::new(member.url())));
+        for result in join_all(clients.iter().cycle().take(150).map(|client| client.try_put(request.clone()))).await {
+            result.expect("every put gets its turn");
+        }
+    }
+    peak.check();
+}
+
+#[tokio::test]
+async fn a_fleet_reads_one_large_key_beside_clients_that_never_read() {
+    let Some((member, peak)) = start() else { return };
+    member.client().put("small", "1").await;
+    member.client().put("large", vec![b'v'; MEGABYTE]).await;
+    let endpoint = Endpoint::from_shared(member.url().to_owned()).expect("a URL");
+    let read = |window| {
+        let channel = endpoint.clone().initial_stream_window_size(window).connect_lazy();
+        tokio::spawn(async { pb::kv_client::KvClient::new(channel).range(key_range("large")).await })
+    };
+
+    let _stalled = Vec::from_iter((0..45).map(|_| read(0)));
+    let waiting = || http::metric(member.url(), "kvorum_memory_waiting_calls");
+    until_value("calls wait", waiting, |calls| *calls > Some(0.0)).await;
+    assert_eq!(member.client().get("small").await.as_deref(), Some("1"));
+
+    for reply in join_all((0..150).map(|_| read(65_535))).await {
+        assert_eq!(reply.expect("a task").expect("every read gets its turn").into_inner().kvs[0].value.len(), MEGABYTE);
+    }
+    member.until_logged("whose client had stopped reading").await;
+    peak.check();
+}
+
+#[tokio::test]
+async fn unread_streams_of_a_few_connections_leave_room_for_others() {
+    let Some((member, peak)) = start() else { return };
+    for number in 0..8 {
+        member.client().put(&format!("large/{number}"), vec![b'v'; MEGABYTE]).await;
+    }
+
+    let clients = [(); 2].map(|()| Client::new(member.url()));
+    let mut unread = Vec::new();
+    for client in clients.iter().cycle().take(200) {
+        unread.push(client.kv().range_stream(whole_range()).await.expect("the call waits"));
+    }
+    assert_eq!(member.client().get("large/0").await.map(|value| value.len()), Some(MEGABYTE));
+    peak.check();
+}
+
+#[tokio::test]
+async fn a_watcher_gets_a_deletion_that_is_larger_than_the_memory() {
+    let Some((member, peak)) = start() else { return };
+    for number in 0..140 {
+        member.client().put(&format!("large/{number}"), vec![b'v'; MEGABYTE]).await;
+    }
+    let mut watch = member.client().watch(pb::WatchCreateRequest { prev_kv: true, ..watch_all() }).await;
+    delete_all(&member.client()).await;
+
+    let previous = watch.next().await.events.into_iter().filter_map(|event| event.prev_kv);
+    assert_eq!(previous.map(|previous| previous.value.len()).collect::<Vec<_>>(), [MEGABYTE; 140]);
+    peak.check();
+}
+
+#[tokio::test]
+async fn with_auto_reclaim_three_members_take_a_hundred_times_their_quota() {
+    let program = Program::new("m", &tools::server_under_test());
+    let cluster =
+        Cluster::bootstrap(&[&program; 3], &[FLAGS[0], "--auto-reclaim", "--quota-backend-bytes=1000000"]).await;
+    let overwrite = async |member: usize| {
+        for _ in 0..700 {
+            cluster.client(member).put(&member.to_string(), vec![b'v'; 50_000]).await;
+        }
+    };
+    join_all((0..3).map(overwrite)).await;
+    assert!(cluster.members.iter().any(|member| member.log().contains("compacted the oldest history")));
+
+    // Live data still stop writes, and deleting them is enough to resume.
+    fill(&cluster.client(0)).await;
+    delete_all(&cluster.client(0)).await;
+    until_writable(&cluster.client(0)).await;
+}
+
+#[tokio::test]
+async fn with_auto_reclaim_a_file_shrinks_when_most_of_it_is_free() {
+    let member = Member::start(&tools::server_under_test(), &[FLAGS[0], "--auto-reclaim"]).expect("it starts");
+    for _ in 0..40 {
+        member.client().put("large", vec![b'v'; MEGABYTE]).await;
+    }
+    member.client().compact(41, true).await.expect("nothing was compacted far from the quota");
+    member.until_logged("finished defragmenting").await;
+    assert!(member.client().status().await.db_size < 5 * MEGABYTE as i64);
+}
+
+#[tokio::test]
+async fn auto_reclaim_keeps_what_the_archive_lacks() {
+    let mut member = Member::prepare(&tools::server_under_test(), &[]);
+    let archive = member.folder().file("archive");
+    member.set_flags(["--auto-reclaim", "--quota-backend-bytes=1000000", "--archive", &archive].map(Into::into).into());
+    member.restart().expect("it starts");
+    let overwrite = async || member.client().try_put(put("a", vec![b'v'; 100_000])).await;
+    for _ in 0..30 {
+        overwrite().await.expect("a working archive only delays writes");
+    }
+
+    std::fs::rename(&archive, member.folder().join("moved")).expect("it can be moved");
+    std::fs::write(&archive, "no folder").expect("it can be written");
+    let unarchived = member.client().status().await.header.expect("a header").revision + 1;
+    until("the quota is reached", async || overwrite().await.err().ok_or("the put succeeded")).await;
+    let oldest = pb::RangeRequest { revision: unarchived - 1, ..key_range("a") };
+    member.client().kv().range(oldest).await.expect("the revision is not compacted");
+}
