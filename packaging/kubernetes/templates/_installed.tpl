@@ -57,3 +57,13 @@
 {{- end }}
 {{- join "," $founders }}
 {{- end }}
+
+{{/* Whether the chart sets --auto-reclaim: for a release that is known to be new, and from then on. Older ones may rely
+     on keeping their history. A user's own setting replaces the chart's. */}}
+{{- define "kvorum.reclaims" -}}
+{{- $installed := include "kvorum.installed" . | fromJson }}
+{{- $isClusterAsked := and .Release.IsInstall (lookup "v1" "Service" (include "kvorum.namespace" .) "") }}
+{{- $isNew := and $isClusterAsked (not $installed) (not (include "kvorum.claims" . | fromJson)) }}
+{{- $isSetByUser := regexMatch "auto-reclaim|AUTO_RECLAIM" (toJson (list .Values.extraFlags .Values.extraEnv)) }}
+{{- if and (or $isNew $installed.reclaims) (not $isSetByUser) }}true{{ end }}
+{{- end }}

@@ -11,6 +11,9 @@ data:
   scheme: {{ include "kvorum.scheme" . }}
   domain: {{ include "kvorum.domain" . }}
   passwordSecret: {{ and .Values.auth.enabled .Values.auth.rootPasswordSecret | default "" | quote }}
+  {{- if include "kvorum.reclaims" . }}
+  reclaims: "true"
+  {{- end }}
   {{- with include "kvorum.ignoredRegistry" . }}
   ignoredRegistry: {{ quote . }}
   {{- end }}

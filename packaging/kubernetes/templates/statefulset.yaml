@@ -115,6 +115,9 @@ spec:
             - name: KVORUMCTL_ENDPOINTS
               value: {{ $own }}:2379
             {{- include "kvorum.rootEnvironment" . | indent 12 }}
+            {{- if include "kvorum.reclaims" . }}
+            - {name: KVORUM_AUTO_RECLAIM, value: "true"}
+            {{- end }}
             {{- $variables := include "kvorum.newVariables" . | fromJson }}
             {{- range $variable, $value := $variables }}
             - {name: {{ $variable }}, value: {{ quote $value }}}

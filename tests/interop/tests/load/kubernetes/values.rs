@@ -220,6 +220,21 @@ fn the_certificates_suit_every_kind_of_client() {
 }
 
 #[tokio::test]
+async fn only_a_new_release_drops_history_to_make_room() {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
+    let Some(release) = Release::prepare().await else { return };
+    let reclaims = |values| {
+        release.apply(values).expect("it is applied");
+        release.get("statefulset/db")["spec"].to_string().contains("KVORUM_AUTO_RECLAIM")
+    };
+    let steps = ["members=3", "members=3", "extraFlags={--auto-reclaim=false}", "extraFlags=null"];
+    assert_eq!(steps.map(reclaims), [true, true, false, false]);
+
+    let Some(helm) = Helm::find() else { return };
+    assert!(!helm.template("members=3", &[]).expect("it is rendered").contains("RECLAIM"));
+}
+
+#[tokio::test]
 async fn the_chart_is_a_dependency_twice_beside_the_objects_of_its_parent() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
