@@ -38,6 +38,8 @@ pub struct Options {
     others_share_max: f64,
     /// How many random combinations are tried in place of the cases.
     search: Option<usize>,
+    /// How many mixes of loads are tried on members with little memory, in place of the cases.
+    memory_search: Option<usize>,
     seed: u64,
 }
 
@@ -48,6 +50,9 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
         let (etcd, kvorum) = (&options.programs[0], &options.programs[1]);
         return Search { etcd, kvorum, folder: &options.folder, revisions: options.keys }
             .run(options.seed, combinations);
+    }
+    if let Some(mixes) = options.memory_search {
+        return search::memory::run(&options.programs[0].path, options.seed, mixes);
     }
 
     println!("{}", describe(&options));
@@ -161,6 +166,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
     let mut runs = RUNS_DEFAULT;
     let mut keys = None;
     let mut search = None;
+    let mut memory_search = None;
     let mut seed = 1;
     let mut before = None;
     let mut extras = Extras::default();
@@ -186,6 +192,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
             "--runs" => runs = number(flag, value()?)?,
             "--keys" => keys = Some(number(flag, value()?)?),
             "--search" => search = Some(number(flag, value()?)?),
+            "--memory-search" => memory_search = Some(number(flag, value()?)?),
             "--seed" => seed = number(flag, value()?)?,
             "--others-max" => others_percent_max = number(flag, value()?)?,
             "--together" => together = true,
@@ -232,6 +239,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
         together,
         others_share_max,
         search,
+        memory_search,
         seed,
     })
 }

@@ -7,6 +7,7 @@
 mod action;
 mod client;
 mod judge;
+pub mod memory;
 mod meter;
 mod reading;
 mod shape;

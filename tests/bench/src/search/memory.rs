@@ -1,0 +1,122 @@
+//! `kvorum-bench compare --memory-search N`: looks for mixes of loads that get a member killed in a small control group,
+//! that are refused, or that make the calls of a quiet client fail.
+//!
+//! A seed gives a cluster, its keys, and [`MIXES_PER_SEED`] mixes. The last mix deletes everything, and the members are
+//! then killed and restarted in the same memory.
+
+mod control_group;
+mod loads;
+
+use std::cell::Cell;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use kvorum_base::random::Random;
+use kvorum_testkit::client::key_range;
+use kvorum_testkit::process::{Cluster, Program};
+use kvorum_testkit::{Client, usage};
+
+use self::control_group::ControlGroup;
+use self::loads::{Keys, Load, pick};
+
+const MIXES_PER_SEED: usize = 5;
+
+/// How often the quiet client reads, and the memory is measured.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Tries at least this many mixes, from the seed `first_seed` on. Fails if there are findings.
+pub fn run(server: &Path, first_seed: u64, mixes: usize) -> Result<(), String> {
+    let seeds = mixes.div_ceil(MIXES_PER_SEED);
+    let mut found = 0;
+    for seed in (first_seed..).take(seeds) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        found += runtime.map_err(|error| error.to_string())?.block_on(try_seed(server, seed))?;
+    }
+
+    let summary = format!("{found} findings in {seeds} seeds");
+    if found > 0 {
+        return Err(summary);
+    }
+    println!("{summary}");
+    Ok(())
+}
+
+/// Returns the number of findings.
+async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
+    let random = &mut Random::new(seed);
+    let mut limits = vec![pick(random, &[256, 256, 256, 512])];
+    if random.chance(400) {
+        limits.extend([(); 2].map(|()| pick(random, &[256, 512, 1024])));
+    }
+    let keys = Keys::draw(random);
+    println!("seed {seed}: members with {limits:?} MiB, {keys:?}");
+
+    let groups = limits.iter().enumerate().map(|(number, limit)| ControlGroup::new(number, *limit));
+    let groups = groups.collect::<Result<Vec<_>, _>>()?;
+    let program = Program::new("m", server);
+    let mut cluster = Cluster::prepare_all(&vec![&program; limits.len()], vec!["--max-txn-ops=1000".to_owned()]);
+    groups.iter().zip(&mut cluster.members).for_each(|(group, member)| group.confine(member, server));
+    cluster.start_together()?;
+
+    // The first filling leaves some room, so that the following writes are not all refused.
+    let mut mixes = vec![vec![Load::Fill { percent: pick(random, &[10, 50, 85, 95]) }]];
+    mixes.extend((2..MIXES_PER_SEED).map(|_| Vec::from_iter((0..random.between(1, 3)).map(|_| Load::draw(random)))));
+    mixes[MIXES_PER_SEED - 2].push(Load::Fill { percent: 200 });
+    mixes.push(vec![Load::DeleteAll { watchers: pick(random, &[0, 1, 50]) }, Load::draw(random)]);
+
+    let mut found = 0;
+    for mix in mixes {
+        let placed = Vec::from_iter(mix.into_iter().map(|load| (load, random.below(limits.len() as u64) as usize)));
+        found += try_mix(&cluster, keys, &placed).await;
+        if let Some(ended) = cluster.members.iter_mut().position(|member| !member.is_running()) {
+            println!("  FINDING: member {ended} has ended");
+            return Ok(found + 1);
+        }
+    }
+
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    if let Err(error) = cluster.start_together() {
+        println!("  FINDING: no restart: {}", error.lines().next().unwrap_or_default());
+        return Ok(found + 1);
+    }
+    Ok(found + try_mix(&cluster, keys, &[(Load::Recover, 0)]).await)
+}
+
+/// Runs loads, each at its member, beside a quiet client. Returns the number of findings.
+async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize {
+    let began = Instant::now();
+    let urls = cluster.urls();
+    let is_over = Cell::new(false);
+    let loads = async {
+        let results = join_all(mix.iter().map(|(load, member)| load.run(&urls, *member, keys))).await;
+        is_over.set(true);
+        results
+    };
+
+    let quiet = async {
+        let client = Client::new(&urls[mix[0].1]);
+        while !is_over.get() {
+            client.kv().range(key_range("quiet")).await?;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+        Ok(())
+    };
+
+    let mut peaks = vec![0; urls.len()];
+    let measuring = async {
+        while !is_over.get() {
+            for (peak, member) in peaks.iter_mut().zip(&cluster.members) {
+                *peak = usage::memory(member.process_id()).map_or(0, |memory| memory.anonymous_bytes >> 20).max(*peak);
+            }
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    };
+
+    let (results, quiet, ()) = tokio::join!(loads, quiet, measuring);
+    println!("  {mix:?}: {:.0?}, up to {peaks:?} MiB", began.elapsed());
+    let names = mix.iter().map(|(load, _)| format!("{load:?}")).chain(["the quiet client".to_owned()]);
+    let failures =
+        names.zip(results.into_iter().chain([quiet])).filter_map(|(name, result)| Some((name, result.err()?)));
+    failures.inspect(|(name, status)| println!("  FINDING: {name} got {:?}", status.message())).count()
+}

@@ -1,0 +1,176 @@
+//! The loads that the search for memory mixes. A full store may refuse writes; every other error is a finding.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use kvorum_api::EtcdError;
+use kvorum_api::etcdserverpb as pb;
+use kvorum_base::random::{Random, mix};
+use kvorum_testkit::client::{key_range, put, watch_all};
+use kvorum_testkit::{Client, http, wait};
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+
+/// How long clients that do not read stay connected.
+const STALL_TIME: Duration = Duration::from_secs(3);
+
+/// The keys with which the store is filled.
+#[derive(Clone, Copy, Debug)]
+pub struct Keys {
+    key_bytes: usize,
+    value_bytes: usize,
+    has_lease: bool,
+}
+
+impl Keys {
+    pub fn draw(random: &mut Random) -> Self {
+        let key_bytes = pick(random, &[70, 200, 520, 1_100, 9_000]);
+        Self { key_bytes, value_bytes: pick(random, &[0, 50, key_bytes]), has_lease: random.chance(250) }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Load {
+    /// Adds keys until they are refused, or some member's index has reached this share of its limit.
+    Fill {
+        percent: u32,
+    },
+    Puts {
+        connections: usize,
+        calls: usize,
+        bytes: usize,
+    },
+    /// Reads of one value of a megabyte.
+    Reads {
+        connections: usize,
+        calls: usize,
+        is_stalled: bool,
+    },
+    /// Reads of about four megabytes of keys.
+    Lists {
+        connections: usize,
+        is_stalled: bool,
+    },
+    /// Watches of the whole history, whose clients do not read.
+    StalledWatches {
+        connections: usize,
+    },
+    DeleteAll {
+        watchers: usize,
+    },
+    /// Compacts, and waits until the cluster accepts writes again.
+    Recover,
+}
+
+impl Load {
+    pub fn draw(random: &mut Random) -> Self {
+        let connections = pick(random, &[1, 10, 300]);
+        let is_stalled = random.chance(500);
+        match random.below(5) {
+            0 | 1 => Self::Puts { connections, calls: 300, bytes: pick(random, &[5_000, 60_000, 300_000, 1_000_000]) },
+            2 => Self::Reads { connections, calls: 300, is_stalled },
+            3 => Self::Lists { connections: connections.min(100), is_stalled },
+            _ => Self::StalledWatches { connections },
+        }
+    }
+
+    pub async fn run(self, urls: &[String], member: usize, keys: Keys) -> Result<(), Status> {
+        let url = &urls[member];
+        let client = Client::new(url);
+        let all_keys = pb::RangeRequest { range_end: "l".into(), ..key_range("k") };
+        let result = match self {
+            Self::Fill { percent } => fill(&client, urls, keys, percent).await,
+            Self::Puts { connections, calls, bytes } => {
+                let clients = Vec::from_iter((0..connections).map(|_| Client::new(url)));
+                let request = put("overwritten", vec![b'v'; bytes]);
+                try_join_all(clients.iter().cycle().take(calls).map(|one| one.try_put(request.clone()))).await.map(drop)
+            }
+            Self::Reads { connections, calls, is_stalled } => {
+                read(connect(url, connections, is_stalled), calls, key_range("large"), is_stalled).await
+            }
+            Self::Lists { connections, is_stalled } => {
+                let page =
+                    pb::RangeRequest { limit: 4_000_000 / (keys.key_bytes + keys.value_bytes) as i64, ..all_keys };
+                read(connect(url, connections, is_stalled), connections, page, is_stalled).await
+            }
+            Self::StalledWatches { connections } => watch_without_reading(url, connections, 1).await,
+            Self::DeleteAll { watchers } => {
+                let all = pb::DeleteRangeRequest { key: all_keys.key, range_end: all_keys.range_end, prev_kv: false };
+                let deleted = client.kv().delete_range(all).await?.into_inner();
+                watch_without_reading(url, watchers, deleted.header.unwrap_or_default().revision).await
+            }
+            Self::Recover => return recover(&client).await,
+        };
+        result.or_else(|status| if status.message() == EtcdError::NoSpace.text() { Ok(()) } else { Err(status) })
+    }
+}
+
+pub fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+    *random.pick(choices).expect("there are choices")
+}
+
+async fn fill(client: &Client, urls: &[String], keys: Keys, percent: u32) -> Result<(), Status> {
+    client.try_put(put("large", vec![b'v'; 1_000_000])).await?;
+    let grant = pb::LeaseGrantRequest { ttl: 3_600, id: 0 };
+    let lease = if keys.has_lease { client.lease().lease_grant(grant).await?.into_inner().id } else { 0 };
+
+    let mut operations = (u64::from(percent) << 32..).map(|number| {
+        let mut key = format!("k{:016x}", mix(number)).into_bytes();
+        key.resize(keys.key_bytes, b'k');
+        let put =
+            pb::PutRequest { key: key.into(), value: vec![0; keys.value_bytes].into(), lease, ..Default::default() };
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    });
+    let share = |url: &String| {
+        let page = http::read_body(&mut http::try_begin(url, "GET", "/metrics", "").ok()?.1);
+        let metric = |name| http::metric_in(&page, name);
+        Some(100.0 * metric("kvorum_memory_index_bytes")? / metric("kvorum_memory_index_limit_bytes")?)
+    };
+
+    let batch = (400_000 / (keys.key_bytes + keys.value_bytes)).min(1_000);
+    while percent > 100 || urls.iter().all(|url| share(url) < Some(percent.into())) {
+        let txns = [(); 8]
+            .map(|()| pb::TxnRequest { success: operations.by_ref().take(batch).collect(), ..Default::default() });
+        try_join_all(txns.map(async |txn| client.kv().txn(txn).await)).await?;
+    }
+    Ok(())
+}
+
+fn connect(url: &str, connections: usize, is_stalled: bool) -> Vec<Channel> {
+    let endpoint = Endpoint::from_shared(url.to_owned()).expect("a member's URL is valid");
+    let endpoint = endpoint.initial_stream_window_size(is_stalled.then_some(0));
+    (0..connections).map(|_| endpoint.connect_lazy()).collect()
+}
+
+async fn read(channels: Vec<Channel>, calls: usize, request: pb::RangeRequest, is_stalled: bool) -> Result<(), Status> {
+    let reads = try_join_all(channels.iter().cycle().take(calls).map(async |channel| {
+        let mut client = pb::kv_client::KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
+        client.range(request.clone()).await.map(drop)
+    }));
+    match tokio::time::timeout(if is_stalled { STALL_TIME } else { wait::LONG }, reads).await {
+        _ if is_stalled => Ok(()),
+        Ok(read) => read.map(drop),
+        Err(_) => Err(Status::deadline_exceeded("no reply")),
+    }
+}
+
+async fn watch_without_reading(url: &str, connections: usize, start_revision: i64) -> Result<(), Status> {
+    let create = pb::WatchCreateRequest { start_revision, prev_kv: true, ..watch_all() };
+    let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let _unread = try_join_all(connect(url, connections, false).into_iter().map(async |channel| {
+        pb::watch_client::WatchClient::new(channel).watch(tokio_stream::once(request.clone())).await
+    }))
+    .await?;
+    tokio::time::sleep(STALL_TIME).await;
+    Ok(())
+}
+
+async fn recover(client: &Client) -> Result<(), Status> {
+    let now = client.kv().range(key_range("large")).await?.into_inner().header.unwrap_or_default();
+    client.compact(now.revision, true).await?;
+    for _ in 0..3 {
+        let write = async || client.try_put(put("large", "")).await;
+        wait::try_until("writes resume", wait::LONG, write).await.map_err(Status::unknown)?;
+    }
+    Ok(())
+}
