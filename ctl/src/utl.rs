@@ -18,6 +18,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use kvorum_disk::file::open_for_exclusive_lock;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::command::{Action, Command, EXIT_BAD_FEATURE, EXIT_ERROR, Failure, Flag, Parsed, Program, complete};
@@ -237,7 +238,8 @@ fn open_locked(path: &Path) -> Result<File, Failure> {
 fn wait_for_lock(path: &Path, attempt: FlockOperation, parsed: &Parsed) -> Result<File, Failure> {
     let failed =
         |error| Failure::new(EXIT_ERROR, format!("open {}: {}", path.display(), golang::io_error_text(&error)));
-    let file = File::open(path).map_err(failed)?;
+    let is_exclusive = attempt == FlockOperation::NonBlockingLockExclusive;
+    let file = if is_exclusive { open_for_exclusive_lock(path) } else { File::open(path) }.map_err(failed)?;
     let began = Instant::now();
     let timeout = parsed.duration(&TIMEOUT);
     loop {

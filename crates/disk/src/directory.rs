@@ -137,7 +137,7 @@ pub fn lock_holder(file: &std::fs::File) -> Option<u32> {
 /// Takes an exclusive `flock` on `path`, as bbolt does on a database and Kvorum on a data directory. The lock is held
 /// until the returned file is dropped. `holder` is the program that the error names if `path` is already locked.
 fn lock(path: &Path, holder: &str) -> Result<std::fs::File, DirectoryError> {
-    let file = std::fs::File::open(path).map_err(DiskError::at("open", path))?;
+    let file = crate::file::open_for_exclusive_lock(path).map_err(DiskError::at("open", path))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => {

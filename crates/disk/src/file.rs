@@ -18,7 +18,7 @@ use crate::error::is_bad_block;
 
 pub use id::{FileId, PathState};
 pub use real::RealFileSystem;
-pub use real::{available_bytes, sync_written};
+pub use real::{available_bytes, open_for_exclusive_lock, sync_written};
 pub(crate) use real::{begin_write_out, write_out};
 pub use simulated::SimulatedFileSystem;
 pub(crate) use verified::{BlockChecksums, VerifiedFile};

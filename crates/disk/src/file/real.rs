@@ -75,9 +75,13 @@ impl FileSystem for RealFileSystem {
     }
 }
 
-/// Free space for unprivileged processes on the file system that contains `path`.
+/// Free space for unprivileged processes on the file system that contains `path`. Fails if the file system does
+/// not know its size, like ramfs.
 pub fn available_bytes(path: &Path) -> io::Result<u64> {
     let volume = rustix::fs::statvfs(path)?;
+    if volume.f_blocks == 0 {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
     Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
 }
 
@@ -109,7 +113,27 @@ fn write_dirty_pages(file: &fs::File, further_flags: libc::c_uint) -> io::Result
     let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | further_flags;
     // SAFETY: the call takes an open file descriptor and plain numbers; length 0 means up to the end of the file.
     let result = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    // The call is only a hint, because a sync follows. But it reports a failed write just once, instead of that sync.
+    let error = io::Error::last_os_error();
+    if result == 0 || is_unsupported(&error) { Ok(()) } else { Err(error) }
+}
+
+/// Whether the kernel, a sandbox or the file system does not offer a call.
+#[cfg(target_os = "linux")]
+fn is_unsupported(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EOPNOTSUPP | libc::EINVAL | libc::EPERM))
+}
+
+/// Opens a file or folder in order to lock it. NFS grants an exclusive `flock` only on a file that is open for writing.
+pub fn open_for_exclusive_lock(path: &Path) -> io::Result<fs::File> {
+    fs::OpenOptions::new().read(true).write(true).open(path).or_else(|_| fs::File::open(path))
+}
+
+fn try_flock(file: &fs::File) -> io::Result<bool> {
+    match rustix::fs::flock(file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
+        Err(rustix::io::Errno::WOULDBLOCK) => Ok(false),
+        result => Ok(result.map(|()| true)?),
+    }
 }
 
 /// Makes a file's contents durable (fdatasync). For files that are not written through the [`File`] trait.
@@ -164,14 +188,11 @@ impl File for RealFile {
     /// Takes an `flock`, as etcd does on systems other than Linux, so that neither server opens the other's live log.
     #[cfg(not(target_os = "linux"))]
     fn try_lock(&self) -> io::Result<bool> {
-        match rustix::fs::flock(&self.0, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-            Err(rustix::io::Errno::WOULDBLOCK) => Ok(false),
-            result => Ok(result.map(|()| true)?),
-        }
+        try_flock(&self.0)
     }
 
     /// Takes an open-file-description lock on the whole file, as etcd does, so that neither server opens the other's
-    /// live log. An `flock` would not conflict with etcd's lock.
+    /// live log. An `flock` would not conflict with etcd's lock, except where etcd too must fall back to one.
     #[cfg(target_os = "linux")]
     #[allow(unsafe_code)]
     fn try_lock(&self) -> io::Result<bool> {
@@ -188,6 +209,7 @@ impl File for RealFile {
         let error = io::Error::last_os_error();
         match error.raw_os_error() {
             Some(libc::EAGAIN | libc::EACCES) => Ok(false),
+            _ if is_unsupported(&error) => try_flock(&self.0),
             _ => Err(error),
         }
     }

@@ -29,6 +29,7 @@ mod tls;
 // The machines, certificates and files of etcd's users.
 mod certificates;
 mod containers;
+mod file_systems;
 mod machines;
 mod memory;
 mod networks;
