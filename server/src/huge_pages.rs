@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kvorum_config::memory::anonymous_bytes;
+use kvorum_config::memory::{MemoryPlan, anonymous_bytes};
 
 /// From this much memory on, without mapped files, huge pages are allowed.
 const MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
@@ -29,10 +29,11 @@ pub(crate) fn allow_for_index(index_bytes: u64, file_bytes: u64) {
     allow_if_large(file_bytes.min(4 * index_bytes));
 }
 
-/// Allows huge pages if the process is large, or will be once it has taken `expected_bytes` more.
+/// Allows huge pages if the process is large, or will be once it has taken `expected_bytes` more. With little memory, they
+/// stay off for good.
 pub(crate) fn allow_if_large(expected_bytes: u64) {
     if IS_POSTPONED.load(Ordering::Relaxed) && anonymous_bytes().unwrap_or(0) + expected_bytes >= MEMORY_BYTES_MIN {
-        allow();
+        if MemoryPlan::of_this_process().is_tight() { IS_POSTPONED.store(false, Ordering::Relaxed) } else { allow() }
     }
 }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use kvorum_base::ids::to_hex;
 use kvorum_base::manual;
+use kvorum_config::memory::{MemoryPlan, anonymous_bytes};
 use kvorum_config::{self as config, Command, Config, Failure, Mistake, Notice, Rejection};
 use kvorum_disk::LmdbBackend;
 use kvorum_server::huge_pages;
@@ -75,9 +76,17 @@ fn return_freed_memory() {
     mi_collect(true);
 }
 
+/// Returns freed memory now and then, and promptly while a small member uses most of its limit.
 async fn keep_returning_freed_memory() {
     loop {
-        tokio::time::sleep(MEMORY_RETURN_INTERVAL).await;
+        let plan = MemoryPlan::of_this_process();
+        let checks = if plan.is_tight() { 200 } else { 1 };
+        for _ in 0..checks {
+            tokio::time::sleep(MEMORY_RETURN_INTERVAL / checks).await;
+            if anonymous_bytes() > Some(plan.limit / 3 * 2) {
+                return_freed_memory();
+            }
+        }
         return_freed_memory();
     }
 }

@@ -132,7 +132,7 @@ mod tests {
     }
 
     fn rest(queue: &mut FairQueue<usize, usize>) -> Vec<usize> {
-        (0..queue.len()).map(|_| queue.take(|_| Choice::Take).unwrap()).collect()
+        (0..queue.len()).map(|_| queue.take(|_| Choice::Take).expect("an item")).collect()
     }
 
     #[test]

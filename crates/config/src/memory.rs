@@ -28,7 +28,7 @@ impl MemoryPlan {
 
     /// What no client can take: the program, raft's log, writes on their way into the database, and a restart.
     pub fn reserve(self) -> u64 {
-        (48 * MIB + self.limit / 8).min(self.limit / 2)
+        (64 * MIB + self.limit / 8).min(self.limit / 8 * 5)
     }
 
     /// What calls may hold beside `resident` bytes of keys, values, connections and watches.
@@ -53,9 +53,15 @@ impl MemoryPlan {
         left - left % (self.limit / 64).max(1)
     }
 
-    /// The writes that may be in the log but not applied, and again those that may be applied but not committed.
+    /// The writes that may be in the log but not applied, and again those that may be applied but not committed. The
+    /// other queues of the log are sized after this too.
     pub fn write_stage(self) -> usize {
-        (self.limit / 32).clamp(2 * MIB, DATABASE_BACKLOG_BYTES_MAX as u64) as usize
+        (self.limit / 64).clamp(2 * MIB, DATABASE_BACKLOG_BYTES_MAX as u64) as usize
+    }
+
+    /// Whether the reserve is too small for what the allocator takes to be faster: huge pages, and freed memory.
+    pub fn is_tight(self) -> bool {
+        self.limit < 2048 * MIB
     }
 
     /// HTTP/2's window of a stream: how much of a request its client sends before the member has granted memory for it.
@@ -186,8 +192,8 @@ mod tests {
     #[test]
     fn the_plan_is_that_of_the_manual() {
         let plans = [256, 512, 1024, 4096].map(|limit| MemoryPlan { limit: limit * MIB });
-        assert_eq!(plans.map(|plan| plan.reserve() / MIB), [80, 112, 176, 560]);
-        assert_eq!(plans.map(|plan| plan.index_max() / MIB), [160, 368, 784, 3280]);
+        assert_eq!(plans.map(|plan| plan.reserve() / MIB), [96, 128, 192, 576]);
+        assert_eq!(plans.map(|plan| plan.index_max() / MIB), [144, 352, 768, 3264]);
         for plan in plans {
             for index in (0..=plan.index_max()).step_by(MIB as usize) {
                 let resident = index + plan.values(index);

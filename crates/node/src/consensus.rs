@@ -645,6 +645,11 @@ impl Consensus {
         self.raw.mut_store().set_entries_max(entries_max);
     }
 
+    /// Lowers the limit on the bytes of applied entries in memory, for a member that has little.
+    pub fn limit_log_window_bytes(&mut self, bytes_max: usize) {
+        self.raw.mut_store().lower_bytes_max(bytes_max);
+    }
+
     /// Makes this member, whenever it leads, give an empty member its database instead of the whole log. For a log
     /// whose replay might not give the same data.
     pub fn send_database_to_empty_members(&mut self) {

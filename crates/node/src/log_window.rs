@@ -16,6 +16,7 @@ pub(crate) struct LogWindow {
     entries: VecDeque<Entry>,
     bytes: usize,
     entries_max: usize,
+    bytes_max: usize,
     /// The first entry that the write-ahead log still holds.
     first_available: u64,
     /// The first index of each term as (index, term), ascending. The list starts with the entry before
@@ -44,6 +45,7 @@ impl LogWindow {
             entries: VecDeque::new(),
             bytes: 0,
             entries_max: LOG_WINDOW_ENTRIES_MAX,
+            bytes_max: LOG_WINDOW_BYTES_MAX,
             first_available: before.0 + 1,
             terms: vec![before],
             applied: before.0,
@@ -86,7 +88,7 @@ impl LogWindow {
     pub(crate) fn trim(&mut self, applied: u64) {
         self.applied = self.applied.max(applied);
         self.drop_while(applied, |window| {
-            (window.entries.len() > window.entries_max && !window.has_lagging) || window.bytes > LOG_WINDOW_BYTES_MAX
+            (window.entries.len() > window.entries_max && !window.has_lagging) || window.bytes > window.bytes_max
         });
     }
 
@@ -142,6 +144,10 @@ impl LogWindow {
     /// Sets how many entries to keep in memory, instead of [`LOG_WINDOW_ENTRIES_MAX`].
     pub(crate) fn set_entries_max(&mut self, entries_max: usize) {
         self.entries_max = entries_max;
+    }
+
+    pub(crate) fn lower_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = self.bytes_max.min(bytes_max);
     }
 
     pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) {

@@ -343,7 +343,7 @@ impl Observer {
         let waiting: usize = budget.reports().map(|report| report.waiting_calls).sum();
         let detail = match budget.reports().map(|report| report.holder).max() {
             Some((bytes @ 1.., Some(client))) => {
-                format!("{client} holds {}, and {waiting} calls wait", units::bytes(bytes as u64))
+                format!("{client} holds {}, and {waiting} calls wait", units::size(bytes as u64))
             }
             _ => String::new(),
         };

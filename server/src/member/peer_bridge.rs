@@ -297,7 +297,7 @@ impl PeerBridge {
             &*self.file_system,
             &self.wal_directory,
             low..high,
-            LOG_FETCH_BYTES_MAX,
+            LOG_FETCH_BYTES_MAX.min(core.budget.plan().write_stage()),
             term_of,
         );
         let entries = read.unwrap_or_else(|error| {

@@ -13,7 +13,7 @@ use crate::limits::{LARGE_MESSAGE_BYTES_MIN, STALL_TIME_MAX};
 const MIB: usize = 1 << 20;
 
 /// It leaves 176 MiB for calls, of which 88 MiB are granted.
-const PLAN: MemoryPlan = MemoryPlan { limit: 256 << 20 };
+const PLAN: MemoryPlan = MemoryPlan { limit: (240_u64 << 20).div_ceil(7) * 8 };
 
 fn budget() -> Arc<Budget> {
     Arc::new(Budget::new(PLAN, Resident::default(), 2))
@@ -27,7 +27,8 @@ impl Account {
 
 /// Runs a test with the accounts of two threads.
 fn run(test: impl AsyncFnOnce([Rc<Accounts>; 2])) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let budget = budget();
         let threads = [0, 1].map(|thread| Accounts::new(&budget, thread, BufferLimits::default()));
@@ -82,7 +83,7 @@ fn memory_that_one_thread_frees_goes_to_the_next_address_on_another() {
 fn grants_follow_the_measured_memory_and_the_limit() {
     run(async |[accounts, _]| {
         let account = accounts.open(None);
-        for (limit, anonymous, expected) in [(256, 80, 88), (256, 180, 38), (256, 300, 11), (512, 80, 200)] {
+        for (limit, anonymous, expected) in [(256, 96, 80), (256, 196, 30), (256, 300, 10), (512, 96, 192)] {
             let measured = Measurement { anonymous_bytes: anonymous << 20, ..Measurement::default() };
             account.budget().update(MemoryPlan { limit: limit << 20 }, &measured);
             assert_eq!(fill(|| accounts.open(None)).len(), expected);

@@ -146,6 +146,8 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
     let mut consensus =
         Consensus::new(&consensus_config, start.start).map_err(|error| StartError::new("raft", error))?;
     consensus.limit_log_window(clamp(config.files.snapshot_catchup_entries));
+    let write_stage = memory::MemoryPlan::of_this_process().write_stage();
+    consensus.limit_log_window_bytes(2 * write_stage);
     if !replay::can_rebuild(&files, &settings) {
         consensus.send_database_to_empty_members();
     }
@@ -167,7 +169,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
         avoids_leadership: config.cluster.avoid_leadership,
         unsynced_entries_max: config.requests.proposal_limits.count,
         unsynced_bytes_max: config.requests.proposal_limits.bytes,
-        database_backlog_bytes_max: memory::MemoryPlan::of_this_process().write_stage(),
+        database_backlog_bytes_max: write_stage,
         ..ReplicaConfig::new(config.cluster.election_timeout)
     };
 

@@ -298,14 +298,16 @@ impl KeyEntry {
     /// copies of the key.
     #[inline]
     pub(crate) fn resident_bytes(&self) -> u64 {
-        /// The entry's share of its chunk, and the rounding of a short key.
-        const TABLE_BYTES: usize = 24;
+        /// The entry's share of its chunk.
+        const TABLE_BYTES: usize = 20;
         /// A key in the tree of its lease, without the key's own bytes.
         const ATTACHMENT_BYTES: usize = 72;
         /// A longer tombstone takes pages of its own, which LMDB may keep in memory until the commit.
         const SHORT_KEY_BYTES_MAX: usize = 4000;
 
-        let key_bytes = self.key().len() + self.key().len() / 8;
+        // The allocator has four sizes between two powers of two, and does not fill its pages completely.
+        let size_step = (self.key().len().next_power_of_two() / 8).max(16);
+        let key_bytes = ((self.key().len() + size_step - 1) & !(size_step - 1)) / 16 * 17;
         let copies = if key_bytes > SHORT_KEY_BYTES_MAX { 2 } else { 1 };
         let cold_bytes = self.cold.as_ref().map_or(0, |cold| {
             let lease_bytes = if cold.lease == LeaseId::NONE { 0 } else { ATTACHMENT_BYTES + key_bytes };

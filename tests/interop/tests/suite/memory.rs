@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::client::{key_range, put, watch_all, whole_range};
-use kvorum_testkit::process::{Cluster, Member, Program, STABLE_LEADER};
+use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::wait::{until, until_value};
 use kvorum_testkit::{Client, command, http, tools, usage};
 use tonic::transport::Endpoint;
@@ -110,7 +110,8 @@ async fn a_full_member_can_delete_everything_restart_and_fill_up_again() {
 #[tokio::test]
 async fn the_smallest_voter_stops_writes_until_it_gets_more_memory() {
     let program = Program::new("m", &tools::server_under_test());
-    let mut cluster = Cluster::prepare_all(&[&program; 2], vec![FLAGS[0].to_owned(), STABLE_LEADER.to_owned()]);
+    let mut cluster =
+        Cluster::prepare_all(&[&program; 2], vec![FLAGS[0].to_owned(), "--election-timeout=5000".to_owned()]);
     let Some(small) = limited(cluster.members.remove(1)) else { return };
     cluster.members.push(small);
     cluster.start_together().expect("the members start");
