@@ -38,6 +38,11 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// The bytes of received entries that wait for the log, for the store, or for the next commit of the database.
     fn waiting_entry_bytes(&self) -> usize;
 
+    /// Whether the member is out of memory for keys, and runs a compaction that may free some.
+    fn is_making_room(&self) -> bool {
+        false
+    }
+
     /// Delivers a `MsgSnap` whose database is still arriving. The member must start reading `database` on another
     /// thread, without waiting for the returned future to be polled.
     ///

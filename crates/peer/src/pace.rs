@@ -20,6 +20,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+/// The longest pause of one batch for a follower that is out of memory.
+const ROOM_PAUSE_MAX: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub(crate) struct CatchUpPace {
     /// How many bytes of log entries may queue in the follower; `None` unless it is catching up.
@@ -42,6 +45,14 @@ impl CatchUpPace {
                 *bytes_max = bytes_max.saturating_mul(2);
                 return;
             }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Lets a follower that catches up free memory before it gets more entries.
+    pub(crate) async fn wait_for_room(&self, is_making_room: impl Fn() -> bool) {
+        let began = Instant::now();
+        while self.bytes_max.is_some() && is_making_room() && began.elapsed() < ROOM_PAUSE_MAX {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -73,6 +84,15 @@ mod tests {
         let time_per_entry = Duration::from_millis(10);
         let (most_waiting, delay) = catch_up(250, time_per_entry).await;
         assert!(most_waiting == 4 && delay <= 250 * time_per_entry, "{most_waiting} entries, {delay:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_follower_that_catches_up_waits_for_room() {
+        for (bytes_max, delay) in [(Some(MIB), ROOM_PAUSE_MAX), (None, Duration::ZERO)] {
+            let began = Instant::now();
+            CatchUpPace { bytes_max }.wait_for_room(|| true).await;
+            assert_eq!(began.elapsed(), delay);
+        }
     }
 
     #[tokio::test(start_paused = true)]

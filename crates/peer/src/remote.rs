@@ -426,6 +426,7 @@ impl Remote {
 
             if kind == StreamKind::Append {
                 pace.admit(&messages, || self.shared.events.waiting_entry_bytes()).await;
+                pace.wait_for_room(|| self.shared.events.is_making_room()).await;
             }
 
             // Deliver the valid messages before reporting an error that followed them.

@@ -315,6 +315,8 @@ impl Loaded {
     /// index is in memory.
     fn read_instead_of(old_index: &mut Index, config: &StoreConfig, shared: &SharedStore) -> Result<Self, OpenError> {
         *old_index = Index::new(0);
+        // The overlay's large deletions refer to the old index.
+        shared.overlay.write().clear();
         let backend = &*shared.backend;
         let read =
             || Self::read(config, backend, StoredRevisions::read(backend, config.value_budget_bytes)?.into_index()?);

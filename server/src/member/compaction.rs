@@ -27,6 +27,9 @@ const QUICK_STEPS_PER_PAUSE: u32 = 4;
 /// lock. The pause of `--compaction-sleep-interval` is divided among the steps.
 const STEPS_PER_BATCH: usize = 8;
 
+/// The pauses are divided by this number while the index is full, because writes then wait for the compaction.
+const HURRY: u32 = 16;
+
 /// How often a compaction that is blocked by slow readers checks them again.
 ///
 /// The store adds up these intervals to decide when to cut the readers off. It does not use the clock, so that a time
@@ -40,7 +43,7 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 /// folder on the database's disk.
 pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_limit: usize, pause: Duration) {
     let batch_limit = batch_limit.div_ceil(STEPS_PER_BATCH);
-    let pause = pause / STEPS_PER_BATCH as u32;
+    let pause = || pause / STEPS_PER_BATCH as u32 / if core.is_index_full() { HURRY } else { 1 };
 
     loop {
         core.backend.wait_for_compaction_work(IDLE_TIME);
@@ -59,7 +62,7 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
 
         // Take steps until the compaction is finished. The store is locked only during a step.
         loop {
-            hash_for_compaction(core, batch_limit, pause);
+            hash_for_compaction(core, batch_limit, pause());
             if core.is_stopping() {
                 return;
             }
@@ -83,7 +86,7 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
             match step {
                 Ok(CompactionStep::Finished) => break,
                 Ok(CompactionStep::Quick) => {
-                    if !sleep_unless_stopped(&core.lifecycle, pause / QUICK_STEPS_PER_PAUSE) {
+                    if !sleep_unless_stopped(&core.lifecycle, pause() / QUICK_STEPS_PER_PAUSE) {
                         return;
                     }
                     continue;
@@ -99,7 +102,8 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
                     core.machine().writer().record_wait(READER_CHECK_INTERVAL);
 
                     let limits = core.config.requests.copy_limits;
-                    if growth.get_or_insert_with(|| Growth::from_now(backend, folder, limits)).shortage().is_some() {
+                    let growth = growth.get_or_insert_with(|| Growth::from_now(backend, folder, limits));
+                    if growth.shortage().is_some() || core.is_index_full() {
                         core.machine().writer().end_waits();
                     }
                     continue;
@@ -115,7 +119,7 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
 
             // Pause, and keep pausing while the backend has too many deletions to commit.
             loop {
-                if !sleep_unless_stopped(&core.lifecycle, pause) {
+                if !sleep_unless_stopped(&core.lifecycle, pause()) {
                     return;
                 }
                 pauses += 1;

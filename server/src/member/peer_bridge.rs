@@ -408,6 +408,11 @@ impl PeerEvents for PeerBridge {
         unsynced_bytes + core.shared.unapplied_bytes() + core.backend.backlog_bytes()
     }
 
+    fn is_making_room(&self) -> bool {
+        let Some(core) = self.core.upgrade() else { return false };
+        core.is_index_full() && core.backend.compactions_finished() < core.backend.compactions_scheduled()
+    }
+
     fn receive_snapshot(&self, message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>> {
         let (sender, receiver) = oneshot::channel();
         if let (Some(core), Some(bridge)) = (self.core.upgrade(), self.weak_self.upgrade()) {

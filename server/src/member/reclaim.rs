@@ -48,8 +48,8 @@ pub async fn make_room(core: &Core, cost: u64) -> bool {
     core.has_room(cost)
 }
 
-/// Raises the alarm when writes through other members have filled this voter. Without `--auto-reclaim`, the store reports
-/// that for the quota, to [`super::quota_recheck`].
+/// Raises the alarm when writes through other members have filled this voter. Without `--auto-reclaim`, the store
+/// reports that for the quota, to [`super::quota_recheck`].
 async fn guard(core: &Core) {
     loop {
         tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
@@ -66,14 +66,22 @@ async fn guard(core: &Core) {
                 tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
             }
         };
-        let has_room = tokio::select! {
-            has_room = make_room(core, 1) => has_room,
-            () = overrun => false,
+        let is_short = tokio::select! {
+            is_short = stays_short(core) => is_short,
+            () = overrun => true,
         };
-        if !has_room && let Err(error) = core.propose(core.no_space_request()).await {
+        if is_short && let Err(error) = core.propose(core.no_space_request()).await {
             tracing::warn!(error = %error, "failed to raise alarm");
         }
     }
+}
+
+/// Whether room is lacking for good. A voter that catches up can be full for a while although its cluster never was,
+/// because it applies the writes faster than the compactions between them.
+async fn stays_short(core: &Core) -> bool {
+    core.linearize().await.is_ok()
+        && core.backend.wait_for_compaction(|| core.is_stopping()).await.is_ok()
+        && !make_room(core, 1).await
 }
 
 async fn compact_ahead(core: &Core) {

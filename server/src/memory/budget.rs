@@ -87,6 +87,7 @@ pub struct Budget {
     limit: AtomicU64,
     index_bytes: AtomicU64,
     lingering_bytes: AtomicU64,
+    connections_max: AtomicU64,
     /// What all calls together may hold.
     capacity: AtomicUsize,
     /// What the process has beyond all that is counted or reserved.
@@ -113,6 +114,12 @@ impl Budget {
         self.capacity.store(plan.calls(resident) as usize, Relaxed);
         self.unexplained.store(measured.anonymous_bytes.saturating_sub(explained) as usize, Relaxed);
         self.changed.notify_waiters();
+
+        // Connections may take half of the reserve too. If they need less than planned, as idle ones do, more fit.
+        let fitting_beside = |bytes| (plan.limit - plan.reserve() / 2).saturating_sub(bytes) / CONNECTION_BYTES;
+        let planned = fitting_beside(measured.store.index_bytes).max(CONNECTIONS_MIN);
+        let observed = measured.connections + fitting_beside(measured.anonymous_bytes);
+        self.connections_max.store(planned.max(observed), Relaxed);
     }
 
     pub fn record_store(&self, store: Resident) {
@@ -133,10 +140,9 @@ impl Budget {
         self.index_bytes().saturating_sub(self.lingering_bytes.load(Relaxed))
     }
 
-    /// How many client connections fit beside the index. Idle ones may take half of the reserve too.
+    /// How many client connections fit.
     pub fn connections_max(&self) -> u64 {
-        let plan = self.plan();
-        ((plan.limit - plan.reserve() / 2).saturating_sub(self.index_bytes()) / CONNECTION_BYTES).max(CONNECTIONS_MIN)
+        self.connections_max.load(Relaxed)
     }
 
     pub fn capacity(&self) -> usize {

@@ -17,6 +17,9 @@ use tokio::time::{Instant, Sleep};
 
 use crate::limits::{CLIENT_CHECK_INTERVAL, PROMPT_CLIENT_CHECK_INTERVAL};
 
+/// hyper doubles a connection's buffer whenever a read fills it, and keeps it. Reads of this size stop that at 16 KiB.
+const READ_BYTES_MAX: usize = 16 * 1024 - 1;
+
 #[derive(Clone)]
 pub struct SharedStream {
     stream: Rc<RefCell<Stream>>,
@@ -80,11 +83,14 @@ impl SharedStream {
 
 impl AsyncRead for SharedStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let filled = buffer.filled().len();
-        let polled = Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, buffer);
+        let mut piece = ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(READ_BYTES_MAX)));
+        let polled = Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, &mut piece);
+        let read_bytes = piece.filled().len();
+        buffer.advance(read_bytes);
+
         let mut reading = self.reading.borrow_mut();
         let is_idle = matches!(&*reading, Reading::Rest(request) if request.strong_count() == 0);
-        if is_idle && buffer.filled().len() > filled {
+        if is_idle && read_bytes > 0 {
             *reading = Reading::Head(Box::pin(tokio::time::sleep(self.head_time)));
         }
         if let Reading::Head(timeout) = &mut *reading

@@ -266,7 +266,7 @@ impl Kv {
         tokio::task::spawn_local(async move {
             match write.respond.unless_canceled(grant).await {
                 Some(Ok(grant)) => propose(PendingWrite { _grant: Some(grant), ..write }),
-                Some(Err(_)) => replies.fail(write.method, write.respond, Status::deadline_exceeded()),
+                Some(Err(_)) => replies.fail(write.method, write.respond, EtcdError::Timeout),
                 None => replies.fail(write.method, write.respond, Status::new(Code::Canceled, "context canceled")),
             }
         });

@@ -66,12 +66,17 @@ impl Peak {
     }
 }
 
+/// Puts 300 KB of keys.
+fn long_keys(batch: usize) -> pb::TxnRequest {
+    let key = |number| pb::request_op::Request::RequestPut(put(&format!("{batch}/{number:03000}"), ""));
+    let success = (0..100).map(|number| pb::RequestOp { request: Some(key(number)) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
 /// Adds long keys until the cluster refuses them.
 async fn fill(client: &Client) {
     for batch in 0..500 {
-        let key = |number| pb::request_op::Request::RequestPut(put(&format!("{batch}/{number:03000}"), ""));
-        let success = (0..100).map(|number| pb::RequestOp { request: Some(key(number)) }).collect();
-        if let Err(refusal) = client.kv().txn(pb::TxnRequest { success, ..Default::default() }).await {
+        if let Err(refusal) = client.kv().txn(long_keys(batch)).await {
             return assert_eq!(refusal.message(), EtcdError::NoSpace.text());
         }
     }
@@ -128,6 +133,34 @@ async fn the_smallest_voter_stops_writes_until_it_gets_more_memory() {
 
     set_limit(&cluster.members[1], 2 * LIMIT_MIB);
     until_writable(&cluster.client(0)).await;
+}
+
+#[tokio::test]
+async fn a_voter_replays_more_keys_than_fit_if_they_were_compacted_in_time() {
+    let program = Program::new("m", &tools::server_under_test());
+    let mut cluster = Cluster::prepare_all(&[&program; 3], vec![FLAGS[0].to_owned()]);
+    let Some(small) = limited(cluster.members.remove(2)) else { return };
+    cluster.members.push(small);
+    cluster.start_together().expect("the members start");
+    cluster.members[2].stop();
+
+    let client = cluster.client(0);
+    until_writable(&client).await;
+    for batch in 1..=400 {
+        client.kv().txn(long_keys(batch)).await.expect("the keys fit");
+        if batch % 50 == 0 {
+            let revision = delete_all(&client).await;
+            client.put("a", "1").await;
+            client.compact(revision + 1, true).await.expect("a compaction");
+        }
+    }
+
+    cluster.members[2].launch().expect("the member starts");
+    usage::wait_for_own_memory(cluster.members[2].process_id());
+    let peak = Peak::of(&cluster.members[2]);
+    until_writable(&cluster.client(2)).await;
+    peak.check();
+    assert!(!cluster.members[0].log().contains("NOSPACE"));
 }
 
 #[tokio::test]
