@@ -54,7 +54,8 @@ pub const WATCHER_BYTES: u64 = 400;
 /// Client connections that are accepted however short memory is.
 pub const CONNECTIONS_MIN: u64 = 512;
 
-/// While calls wait for memory, a connection that holds some is closed if its client hardly sends or reads for this long.
+/// While calls wait for memory, a connection that holds some is closed if its client hardly sends or reads for this
+/// long.
 pub const STALL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Writes of a member's clients that may be proposed and not yet applied. Further ones wait in turns, where a quiet

@@ -1,6 +1,6 @@
-//! Hashes passwords on a few separate threads, so that connection threads never do it. Callers take turns, so a flood of
-//! logins delays mostly itself. Token signatures have their own pool, so that callers who already have a token do not
-//! wait behind logins.
+//! Hashes passwords on a few separate threads, so that connection threads never do it. Callers take turns, so a flood
+//! of logins delays mostly itself. Token signatures have their own pool, so that callers who already have a token do
+//! not wait behind logins.
 //!
 //! The queue has no limit of its own: a job exists as long as its call, whose memory the server counts.
 
@@ -34,8 +34,8 @@ struct WaitingJobs {
 }
 
 impl WaitingJobs {
-    /// Once callers give up, the oldest of the others are about to do so too, and the work for them would be in vain. So
-    /// the newest job goes first then.
+    /// Once callers give up, the oldest of the others are about to do so too, and the work for them would be in vain.
+    /// So the newest job goes first then.
     fn take(&mut self) -> Option<Arc<Job>> {
         let is_overloaded = std::mem::take(&mut self.has_lost_caller);
         let next = || if is_overloaded { self.jobs.take_last() } else { self.jobs.take(|_| Choice::Take) };

@@ -341,8 +341,8 @@ flags! {
         /// If this member's data are damaged, missing or an older copy, move them aside, and let the member replace
         /// itself with a copy of the other members' data.
         AUTO_REPAIR: Bool = "auto-repair", default "false";
-        /// Compact the oldest history before the quota or the memory would stop writes, and shrink the database file when
-        /// most of it is free. Give all members this flag.
+        /// Compact the oldest history before the quota or the memory would stop writes, and shrink the database file
+        /// when most of it is free. Give all members this flag.
         AUTO_RECLAIM: Bool = "auto-reclaim", default "false";
         /// Hand the leadership on whenever a member without this flag can take it. For a distant or small member. It
         /// still votes, and leads if no other member can.

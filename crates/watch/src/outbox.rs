@@ -491,8 +491,8 @@ impl Sink for Pieces {
 }
 
 impl OutboxReceiver {
-    /// Whether `poll_next` has ended early, perhaps inside a message, because the rest could not be read. The stream must
-    /// be reset. Its client then resumes after the last complete response.
+    /// Whether `poll_next` has ended early, perhaps inside a message, because the rest could not be read. The stream
+    /// must be reset. Its client then resumes after the last complete response.
     pub fn is_broken_off(&self) -> bool {
         self.state.borrow().receiver_gone
     }

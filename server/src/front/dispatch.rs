@@ -204,8 +204,8 @@ impl Dispatcher {
                 respond.add_to_record(|record| record.record_task(waits));
 
                 match result {
-                    // A list of leases or of a lease's keys can have any length. Many such calls may have been accepted at
-                    // once, so check the connection's limit of unread replies again.
+                    // A list of leases or of a lease's keys can have any length. Many such calls may have been accepted
+                    // at once, so check the connection's limit of unread replies again.
                     Ok(frame) if matches!(call.method, M::LeaseTimeToLive | M::LeaseLeases) => {
                         this.context.replies.finish_pieces(call.method, respond, vec![frame]);
                     }

@@ -26,8 +26,8 @@ pub struct EntryChanges {
 }
 
 impl EntryChanges {
-    /// Makes the operations independent of the store, from which they may still read deleted keys. Must be called before
-    /// the writer compacts or replaces its state, unless the operations are never read afterwards.
+    /// Makes the operations independent of the store, from which they may still read deleted keys. Must be called
+    /// before the writer compacts or replaces its state, unless the operations are never read afterwards.
     #[must_use]
     pub fn detached(self) -> Self {
         for operation in &self.operations {

@@ -417,8 +417,8 @@ impl Index {
         Self { keys, live_keys_so_far: live_keys, live_keys, ..Self::new(value_bytes_max) }
     }
 
-    /// Counts the memory, and the changes of each revision from the compact revision `first` on, once the index is built
-    /// from a database.
+    /// Counts the memory, and the changes of each revision from the compact revision `first` on, once the index is
+    /// built from a database.
     pub(crate) fn count_contents(&mut self, first: i64) {
         self.changes.forget_before(first);
         for entry in self.keys.range(&[], Bound::Unbounded) {

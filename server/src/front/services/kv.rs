@@ -64,8 +64,8 @@ enum Work {
     Write(WriteRequest),
     /// A transaction that may be proposed only if it passes the [`CopyLimit`].
     CopyingTxn(WriteRequest, TxnRequest),
-    /// A write of this cost exceeds the quota or the memory. If no room can be made, that raises the NOSPACE alarm as in
-    /// etcd, unless its caller may not write.
+    /// A write of this cost exceeds the quota or the memory. If no room can be made, that raises the NOSPACE alarm as
+    /// in etcd, unless its caller may not write.
     NoSpace(u64, Bytes),
 }
 

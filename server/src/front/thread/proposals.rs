@@ -77,8 +77,8 @@ impl<T> Proposals<T> {
     }
 }
 
-/// Makes room for a request of this cost if the member may, and otherwise proposes its NOSPACE alarm. While the member is
-/// checking whether its lack of space lasts, that check proposes the alarm instead.
+/// Makes room for a request of this cost if the member may, and otherwise proposes its NOSPACE alarm. While the member
+/// is checking whether its lack of space lasts, that check proposes the alarm instead.
 pub async fn wait_for_room(core: &Core, cost: u64) -> Result<(), EtcdError> {
     if reclaim::make_room(core, cost).await {
         return Ok(());

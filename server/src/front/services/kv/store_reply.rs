@@ -133,8 +133,8 @@ impl StoreReply {
         self.context.replies.finish_pieces(self.owner.method(), self.respond, pieces);
     }
 
-    /// Begins a reply that is sent at the client's pace. `kept_bytes` of it are in memory already. `None` if the call has
-    /// ended instead.
+    /// Begins a reply that is sent at the client's pace. `kept_bytes` of it are in memory already. `None` if the call
+    /// has ended instead.
     pub fn stream(mut self, message_bytes: usize, kept_bytes: usize) -> Option<(StreamedCall, StreamResponder)> {
         if let Err(status) = self.check_auth_revision().and_then(|()| check_size(message_bytes)) {
             self.fail(status);
