@@ -426,8 +426,19 @@ impl Core {
     /// Whether `cost` more bytes fit below the quota, judging by the bytes in use, and the index may grow. A request
     /// without cost always fits, since deletes are the way out of a full store.
     pub fn has_room(&self, cost: u64) -> bool {
-        let fits = |quota| self.backend.in_use_bytes().saturating_add(cost) < quota;
+        let fits = |quota| self.quota_use_bytes().saturating_add(cost) < quota;
         cost == 0 || (self.config.store.quota_backend_bytes.is_none_or(fits) && !self.is_index_full())
+    }
+
+    /// What counts towards the quota. With `--auto-reclaim`, deleted keys that linger are left out as in
+    /// [`Self::is_index_full`]. They take about as much space as memory.
+    pub fn quota_use_bytes(&self) -> u64 {
+        let is_excused = self.config.store.auto_reclaim && self.is_all_compacted();
+        self.backend.in_use_bytes().saturating_sub(if is_excused { self.budget.lingering_bytes() } else { 0 })
+    }
+
+    fn is_all_compacted(&self) -> bool {
+        self.reader.compact_revision() == self.reader.revision()
     }
 
     /// Whether the index has used up its memory.
@@ -436,9 +447,8 @@ impl Core {
     /// So deleted keys that linger for this reason do not keep that write out.
     pub fn is_index_full(&self) -> bool {
         let bytes_max = self.budget.plan().index_max();
-        let is_all_compacted = || self.reader.compact_revision() == self.reader.revision();
         self.budget.index_bytes() >= bytes_max
-            && (self.budget.lasting_index_bytes() >= bytes_max || !is_all_compacted())
+            && (self.budget.lasting_index_bytes() >= bytes_max || !self.is_all_compacted())
     }
 
     /// Connects the member to its peers. Called once, before its threads start.

@@ -104,7 +104,7 @@ async fn disarm_orphaned(core: &Core) {
 
 /// Whether this member has enough room to disarm its alarm.
 pub fn has_space_and_memory(core: &Core, refused_bytes: u64) -> bool {
-    has_room(core.backend.in_use_bytes(), refused_bytes, core.config.store.quota_backend_bytes)
+    has_room(core.quota_use_bytes(), refused_bytes, core.config.store.quota_backend_bytes)
         && has_room(core.budget.lasting_index_bytes(), 0, Some(core.budget.plan().index_max()))
 }
 

@@ -95,7 +95,9 @@ async fn compact_ahead(core: &Core) {
         }
 
         let is_due = || {
-            let is_stopped = has_alarm(core) && core.quota_alarm.is_requested() && !has_space_and_memory(core, 0);
+            let alarm = &core.quota_alarm;
+            let is_stopped =
+                has_alarm(core) && alarm.is_requested() && !has_space_and_memory(core, alarm.refused_bytes());
             (is_stopped || used_share(core) > f64::midpoint(used_after_compaction, 1.0)) && is_voter(core)
         };
         if is_due() {

@@ -137,7 +137,12 @@ impl Budget {
 
     /// The size of the index after one more compaction, even if that drops no further history.
     pub fn lasting_index_bytes(&self) -> u64 {
-        self.index_bytes().saturating_sub(self.lingering_bytes.load(Relaxed))
+        self.index_bytes().saturating_sub(self.lingering_bytes())
+    }
+
+    /// See [`Resident::lingering_bytes`].
+    pub fn lingering_bytes(&self) -> u64 {
+        self.lingering_bytes.load(Relaxed)
     }
 
     /// How many client connections fit.
