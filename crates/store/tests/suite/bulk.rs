@@ -103,7 +103,7 @@ fn long_keys_are_deleted_in_bulk_although_they_are_few() {
 
     store.apply(delete_all(false)).expect("valid");
     let batch = store.effects.events.pop().expect("the entry changed keys");
-    assert_eq!((batch.events.len(), store.reader.statistics().keys), (64, 0));
+    assert_eq!((batch.events.len(), store.reader.statistics().keys), (16, 0));
     let history = store.reader.history(batch.revision, 1).expect("not compacted").batches;
     assert!(history[0].events.iter().map(|event| event.key()[0]).eq(0..100));
 }

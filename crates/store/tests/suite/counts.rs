@@ -338,6 +338,8 @@ fn the_memory_of_the_index_is_the_same_after_a_restart_and_returns_with_compacti
 
     store.reader.set_value_budget(full.value_bytes / 2);
     assert!((full.value_bytes / 3..=full.value_bytes / 2).contains(&store.reader.resident().value_bytes));
+    // The harness compares the events, with their cached previous values, to those of a member with the full budget.
+    store.restart();
 
     delete(&mut store, &(0..12_000));
     let deleted = compact(&mut store);

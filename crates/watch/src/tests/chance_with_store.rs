@@ -82,7 +82,16 @@ impl Watcher {
 
     async fn read(&mut self, responses: u64, compactions: &[i64]) {
         for _ in 0..responses {
-            let Ok(response) = tokio::time::timeout(Duration::from_millis(1), self.client.next()).await else { return };
+            let Ok(next) = tokio::time::timeout(Duration::from_millis(1), self.client.next_or_end()).await else {
+                return;
+            };
+            let Some(response) = next else {
+                // A compaction has overtaken a response that was sent in part, so no cancellation can follow it.
+                let unread = self.expected[0].kv.as_ref().unwrap().mod_revision;
+                assert!(!self.keeps_up && compactions.last() >= Some(&unread), "a stream ends without a reason");
+                self.is_canceled = true;
+                return;
+            };
             self.check(&response, compactions);
         }
     }

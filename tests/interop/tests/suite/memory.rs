@@ -188,11 +188,15 @@ async fn a_fleet_reads_one_large_key_beside_clients_that_never_read() {
     };
 
     let _stalled = Vec::from_iter((0..45).map(|_| read(0)));
+    let held = || http::metric(member.url(), "kvorum_memory_calls_bytes");
+    until_value("the stalled clients hold the memory", held, |bytes| *bytes > Some(20.0 * MEGABYTE as f64)).await;
+
+    let fleet = Vec::from_iter((0..150).map(|_| read(65_535)));
     let waiting = || http::metric(member.url(), "kvorum_memory_waiting_calls");
     until_value("calls wait", waiting, |calls| *calls > Some(0.0)).await;
     assert_eq!(member.client().get("small").await.as_deref(), Some("1"));
 
-    for reply in join_all((0..150).map(|_| read(65_535))).await {
+    for reply in join_all(fleet).await {
         assert_eq!(reply.expect("a task").expect("every read gets its turn").into_inner().kvs[0].value.len(), MEGABYTE);
     }
     member.until_logged("whose client had stopped reading").await;
