@@ -116,7 +116,7 @@ impl Operation {
     pub fn bytes(&self) -> usize {
         match self {
             Self::AppendRevision { value, .. } => REVISION_KEY_LENGTH + value.len(),
-            Self::AppendTombstones(tombstones) => tombstones.bytes(),
+            Self::AppendTombstones(tombstones) => tombstones.bytes,
             Self::RemoveRevision { .. } => REVISION_KEY_LENGTH,
             Self::Put { key, value, .. } => key.len() + value.len(),
             Self::Delete { key, .. } => key.len(),

@@ -26,6 +26,7 @@ mod sort_buffer;
 mod sort_values;
 mod stamps;
 mod steps;
+mod tombstone_run;
 pub(crate) mod txn;
 pub mod usage;
 pub mod value_loader;

@@ -32,7 +32,7 @@ impl EntryChanges {
     pub fn detached(self) -> Self {
         for operation in &self.operations {
             if let Operation::AppendTombstones(tombstones) = operation {
-                tombstones.detach();
+                tombstones.source.detach();
             }
         }
         self

@@ -27,9 +27,9 @@ use super::reader_wait::Wait;
 use super::records::visit_records;
 use super::write::Uncommitted;
 use crate::backend::{BackendError, Operation};
+use crate::kv::tombstone_run::TombstoneRun;
 use crate::revision::Revision;
 use crate::shared::SharedStore;
-use crate::tombstones::Tombstones;
 
 /// In a store with at most this many keys, every compaction is due to compute a hash (`is_hash_due`).
 const ALWAYS_HASHED_KEYS_MAX: u64 = 100_000;
@@ -405,7 +405,7 @@ fn is_hash_due(previous: i64, target: i64, keys: u64) -> bool {
 /// false if they are too many for that.
 fn release_tombstones(shared: &SharedStore, index: &Index, target: i64) -> bool {
     let overlay = shared.overlay.read();
-    let are_few = overlay.bulk_tombstones(target).map(Tombstones::bytes).sum::<usize>() <= COPIED_TOMBSTONE_BYTES_MAX;
+    let are_few = overlay.bulk_tombstones(target).map(TombstoneRun::bytes).sum::<usize>() <= COPIED_TOMBSTONE_BYTES_MAX;
     if are_few {
         overlay.bulk_tombstones(target).for_each(|tombstones| tombstones.keep_copy(index));
     }

@@ -11,8 +11,8 @@ use kvorum_api::LeaseId;
 
 use super::index::Index;
 use crate::backend::Bucket;
+use crate::kv::tombstone_run::TombstoneRun;
 use crate::revision::{KvBytes, Revision};
-use crate::tombstones::Tombstones;
 
 #[derive(Clone, Debug)]
 pub(crate) struct OverlayItem {
@@ -28,9 +28,9 @@ pub(crate) struct OverlayItem {
 const CHUNK_ITEMS: usize = 256;
 
 /// The tombstones that one step of a bulk deletion has written.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct BulkDeletion {
-    pub(crate) tombstones: Tombstones,
+    pub(crate) tombstones: TombstoneRun,
     /// The lease that each deleted key had, or `NONE`, in key order. The list ends with the last key that had a lease.
     /// Keys of a revoked lease, and keys that the same log entry had put, count as `NONE`.
     pub(crate) leases: Arc<[LeaseId]>,
@@ -38,7 +38,6 @@ pub(crate) struct BulkDeletion {
 }
 
 /// A run of consecutive revisions that are applied, but not yet committed to the backend. A chunk is never empty.
-#[derive(Debug)]
 pub(crate) enum Chunk {
     Items(VecDeque<OverlayItem>),
     Bulk(BulkDeletion),
@@ -55,7 +54,7 @@ impl Chunk {
 }
 
 /// The revisions that are applied, but not yet committed to the backend, oldest first.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Overlay {
     chunks: VecDeque<Chunk>,
 }
@@ -111,7 +110,7 @@ impl Overlay {
     }
 
     /// The tombstones of the bulk deletions up to the main revision `until`.
-    pub(crate) fn bulk_tombstones(&self, until: i64) -> impl Iterator<Item = &Tombstones> {
+    pub(crate) fn bulk_tombstones(&self, until: i64) -> impl Iterator<Item = &TombstoneRun> {
         self.chunks.iter().take_while(move |chunk| chunk.last().0.main <= until).filter_map(|chunk| match chunk {
             Chunk::Items(_) => None,
             Chunk::Bulk(deletion) => Some(&deletion.tombstones),

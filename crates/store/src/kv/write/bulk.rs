@@ -1,7 +1,7 @@
 //! Bulk deletion: the fast way in which a log entry deletes keys once it has made many changes.
 //!
 //! Deleting a prefix with millions of keys delays every later entry. So the deletion only walks the index, and marks
-//! each key in place. The backend reads the [`Tombstones`] from there.
+//! each key in place. The backend reads the [`TombstoneRun`] from there.
 //!
 //! All other work happens later, on other threads. No events are created: watchers of these keys read them from
 //! history. Values are freed, and keys are removed from their leases, after the backend commit ([`clean_up`]).
@@ -16,10 +16,11 @@ use crate::backend::Operation;
 use crate::event::{OmittedDeletions, key_of};
 use crate::kv::index::{DeletedKeys, Interval, IntervalEnd};
 use crate::kv::overlay::BulkDeletion;
+use crate::kv::tombstone_run::TombstoneRun;
 use crate::lease::LeaseMove;
 use crate::revision::Revision;
 use crate::shared::SharedStore;
-use crate::tombstones::Tombstones;
+use crate::tombstones::TombstoneSource;
 
 /// A log entry also turns to bulk deletion once its deleted keys have this size, because each event copies its key.
 const BULK_AFTER_KEY_BYTES: usize = 1 << 20;
@@ -83,12 +84,12 @@ impl WriteSession<'_> {
                 to: LeaseId::NONE,
             });
             self.uncommitted.lease_changes.moves.extend(moves);
-            let tombstones = Tombstones::new(&self.shared.index, first, deleted);
+            let tombstones = TombstoneRun::new(&self.shared.index, first, deleted);
             self.omit_events(&tombstones);
             let leases = deleted.leases[..].into();
             let sequence = self.uncommitted.sequence;
             self.shared.overlay.write().push_bulk(BulkDeletion { tombstones: tombstones.clone(), leases, sequence });
-            self.uncommitted.push(Operation::AppendTombstones(tombstones));
+            self.uncommitted.push(Operation::AppendTombstones(tombstones.into()));
         }
 
         // If more steps follow, always release the index lock for readers first.
@@ -96,7 +97,7 @@ impl WriteSession<'_> {
         resume
     }
 
-    fn omit_events(&mut self, tombstones: &Tombstones) {
+    fn omit_events(&mut self, tombstones: &TombstoneRun) {
         let mut count = tombstones.count();
         let mut lowest = tombstones.first_key();
         let mut highest = tombstones.last_key();
