@@ -1,6 +1,8 @@
 //! Encodes watch responses. An event's `KeyValue` is already encoded and shared by all its watchers; only the few bytes
 //! around it are written here. The output is byte for byte what a protobuf library writes for `WatchResponse`.
 
+pub(crate) mod streamed;
+
 use kvorum_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use kvorum_api::prost::Message;
 use kvorum_api::prost::length_delimiter_len;

@@ -11,7 +11,7 @@
 //! `prev_kv` is not in memory. In each case the watcher becomes unsynced at the revision that it needs next. So no
 //! event is lost or repeated, and a slow client never delays the apply path. A compaction waits for such a watcher as
 //! long as its client keeps reading (`pin.rs`). A large revision is read in `slices.rs`, and encoded as its client
-//! reads (`streamed.rs`), so a slow client delays no other watcher either.
+//! reads (`encode/streamed.rs`), so a slow client delays no other watcher either.
 //!
 //! Work is done in *turns*: bounded portions, between which the thread serves its other requests.
 //!
@@ -30,7 +30,6 @@ mod slices;
 mod state;
 mod store_history;
 mod stream;
-mod streamed;
 #[cfg(test)]
 mod tests;
 

@@ -18,6 +18,7 @@ use kvorum_store::{EventBatch, Previous};
 use slab::Slab;
 
 use super::catch_up::CatchUpSignal;
+use super::encode::streamed::{MeasuredResponse, Place};
 use super::encode::{
     EventRef, ResponseShape, SmallBuffer, append_control, append_events, events_within, header, header_field,
     response_events,
@@ -26,7 +27,6 @@ use super::outbox::OutboxHandle;
 use super::pin::PinnedHistory;
 use super::publisher::{Published, PublisherShared, ThreadQueue};
 use super::slices::SlicedRevision;
-use super::streamed::{MeasuredResponse, Place};
 use super::{HeaderSource, WatchConfig, WatchPermits};
 
 /// Watchers that need the same revision next.

@@ -11,10 +11,10 @@ use std::rc::Rc;
 use kvorum_store::watch::{Deliveries, Interest, Watch};
 use kvorum_store::{EventBatch, Revision};
 
+use crate::encode::streamed::{MeasuredResponse, Place};
 use crate::history::{HistoryFailure, HistorySource, HistoryWindow, SliceRequest};
 use crate::hub::Inner;
 use crate::slices::SlicedRevision;
-use crate::streamed::{MeasuredResponse, Place};
 
 /// How many events are matched against the watchers in one step. The number is small, because each event may have many
 /// watchers.

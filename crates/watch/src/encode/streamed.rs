@@ -22,9 +22,9 @@ const PIECE_BYTES: usize = 32 * 1024;
 
 /// The place of an event in a [`SlicedRevision`].
 #[derive(Clone, Copy)]
-pub(super) struct Place {
-    pub(super) slice: usize,
-    pub(super) event: usize,
+pub(crate) struct Place {
+    pub(crate) slice: usize,
+    pub(crate) event: usize,
 }
 
 /// The events of one gRPC message.
@@ -35,23 +35,23 @@ struct Fragment {
 }
 
 /// The lengths of the messages of a response.
-pub(super) struct MeasuredResponse {
+pub(crate) struct MeasuredResponse {
     watch: Watch,
     /// The encoded header and watch id, with which every fragment begins.
     base: Vec<u8>,
     fragment_bytes: usize,
     fragments: VecDeque<Fragment>,
-    pub(super) first: Place,
+    pub(crate) first: Place,
 }
 
 impl MeasuredResponse {
-    pub(super) fn new(watch: Watch, shape: ResponseShape<'_>, first: Place) -> Self {
+    pub(crate) fn new(watch: Watch, shape: ResponseShape<'_>, first: Place) -> Self {
         let base = [shape.header_field.as_slice(), shape.watch_id_field().as_slice()].concat();
         let fragment_bytes = shape.fragment_bytes.unwrap_or(usize::MAX);
         Self { watch, base, fragment_bytes, fragments: VecDeque::new(), first }
     }
 
-    pub(super) fn add(&mut self, event: &Event) {
+    pub(crate) fn add(&mut self, event: &Event) {
         let bytes = EventRef::of(event, self.watch.wants_previous).field_length();
         match self.fragments.back_mut() {
             Some(last) if self.base.len() + FRAGMENT_FLAG.len() + last.bytes + bytes < self.fragment_bytes => {
@@ -61,12 +61,12 @@ impl MeasuredResponse {
         }
     }
 
-    pub(super) fn fits_into_grpc(&self) -> bool {
+    pub(crate) fn fits_into_grpc(&self) -> bool {
         self.fragments.iter().all(|fragment| self.base.len() + fragment.bytes <= MESSAGE_BYTES_MAX)
     }
 
     /// Ends the measurement. Returns the size of the response, and what encodes it.
-    pub(super) fn stream(mut self, revision: Rc<SlicedRevision>) -> (Size, StreamedResponse) {
+    pub(crate) fn stream(mut self, revision: Rc<SlicedRevision>) -> (Size, StreamedResponse) {
         let bytes = self.fragments.iter().map(|fragment| fragment.bytes).sum();
         let events = self.fragments.iter().map(|fragment| fragment.events).sum();
         // `add` has allowed for the flag of a fragment, without which all events may fit into one message.
@@ -82,7 +82,7 @@ impl MeasuredResponse {
     }
 }
 
-pub(super) struct StreamedResponse {
+pub(crate) struct StreamedResponse {
     /// Its first fragment is the one that is being sent.
     measured: MeasuredResponse,
     revision: Rc<SlicedRevision>,
