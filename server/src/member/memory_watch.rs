@@ -46,14 +46,11 @@ fn measure(core: &Core, plan: MemoryPlan) {
     budget.update(plan, &measured);
     reader.set_value_budget(plan.values(measured.fixed_bytes()).min(core.config.store.value_budget_bytes));
 
-    for (gauge, value) in [
-        (&metrics.memory_limit_bytes, plan.limit),
-        (&metrics.memory_index_bytes, measured.store.index_bytes),
-        (&metrics.memory_index_limit_bytes, plan.index_max()),
-        (&metrics.memory_values_bytes, measured.store.value_bytes),
-        (&metrics.memory_calls_bytes, budget.call_bytes() as u64),
-        (&metrics.memory_waiting_calls, budget.reports().map(|report| report.waiting_calls as u64).sum()),
-    ] {
-        gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
-    }
+    let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+    metrics.memory_limit_bytes.set(signed(plan.limit));
+    metrics.memory_index_bytes.set(signed(measured.store.index_bytes));
+    metrics.memory_index_limit_bytes.set(signed(plan.index_max()));
+    metrics.memory_values_bytes.set(signed(measured.store.value_bytes));
+    metrics.memory_calls_bytes.set(signed(budget.call_bytes() as u64));
+    metrics.memory_waiting_calls.set(signed(budget.reports().map(|report| report.waiting_calls as u64).sum()));
 }
