@@ -13,6 +13,7 @@ const OTHERS: &[&str] = &[
     "go_",
     "promhttp_",
     "os_",
+    "kvorum_memory_",
     "kvorum_reserve_",
     "etcd_mvcc_db_total_size",
     "etcd_mvcc_db_open_read_transactions",
