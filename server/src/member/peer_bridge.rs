@@ -410,7 +410,12 @@ impl PeerEvents for PeerBridge {
 
     fn is_making_room(&self) -> bool {
         let Some(core) = self.core.upgrade() else { return false };
-        core.is_index_full() && core.backend.compactions_finished() < core.backend.compactions_scheduled()
+
+        // The entries that wait may be all keys, which then are in memory twice. They may also hold the compaction.
+        let unsynced_bytes = core.raft().consensus().unpersisted_bytes();
+        let waiting_bytes = (unsynced_bytes + core.shared.unapplied_bytes()) as u64;
+        (waiting_bytes > 0 || core.backend.is_compacting())
+            && core.budget.index_bytes() + 2 * waiting_bytes >= core.budget.plan().index_max()
     }
 
     fn receive_snapshot(&self, message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>> {

@@ -58,6 +58,11 @@ async fn guard(core: &Core) {
             continue;
         }
 
+        // An alarm does not stop entries that are committed already. Those arrive slowly while a compaction makes room.
+        if core.backend.is_compacting() && core.linearize().await.is_err() {
+            continue;
+        }
+
         // The other members keep accepting writes while this one makes room.
         let plan = core.budget.plan();
         let index_max = core.budget.index_bytes() + plan.calls_min() / 2;
@@ -120,7 +125,7 @@ async fn compact_if(core: &Core, is_needed: impl Fn() -> bool) -> bool {
     if !is_needed() {
         return true;
     }
-    if core.backend.compactions_finished() < core.backend.compactions_scheduled() {
+    if core.backend.is_compacting() {
         return finish().await;
     }
 

@@ -103,6 +103,10 @@ impl BackendProgress {
         }
     }
 
+    pub fn is_compacting(&self) -> bool {
+        self.compactions_finished() < self.compactions_scheduled()
+    }
+
     pub fn backlog_bytes(&self) -> usize {
         self.backlog_bytes.load(Ordering::Relaxed)
     }

@@ -19,7 +19,7 @@ use super::commit_schedule::{self, AppliedWork};
 use super::delivery::Outputs;
 use super::turns::CountedThread;
 use super::{Core, Waiter};
-use crate::limits::UNCOMMITTED_BYTES_MAX;
+use crate::limits::{SMALL_HOLDING_BYTES, UNCOMMITTED_BYTES_MAX};
 use crate::member::fatal::Fatal;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
@@ -242,6 +242,10 @@ impl Core {
                 fingerprints.extend(self.archive.as_ref().map(|_| kvorum_archive::fingerprint(&entry.data)));
                 if let Some(audit) = &self.audit {
                     audit.record(machine, entry, &output.events, timing.last());
+                }
+                // Large entries fill the index faster than the memory thread looks.
+                if entry.data.len() >= SMALL_HOLDING_BYTES {
+                    self.budget.record_store(self.reader.resident());
                 }
             },
         );
