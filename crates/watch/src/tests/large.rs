@@ -1,6 +1,7 @@
 //! Revisions with more events than one turn delivers, and with more bytes than one response takes.
 
 use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use kvorum_api::mvccpb::Event;
 use kvorum_api::prost::Message;
 
 use super::super::{WatchConfig, WatchLimits};
@@ -151,13 +152,17 @@ fn a_watcher_that_joins_during_a_read_gets_the_keys_that_the_read_left_out() {
     }
 }
 
+fn large_values() -> Vec<String> {
+    (0..100).map(|number| format!("{number:04}").repeat(25_000)).collect()
+}
+
 /// Watchers of all of 100 keys with 10 MB of values, which are then deleted.
 async fn watchers_of_large_deletion(count: usize) -> (World, Vec<Client>) {
     let world = World::new(WatchConfig::default());
     world.store.lock().unwrap().values_per_read = Some(3);
     let names: Vec<String> = (0..100).map(|number| format!("{number:04}")).collect();
-    let value = "v".repeat(100_000);
-    world.apply(&names.iter().map(|key| (&key[..], Some(&value[..]))).collect::<Vec<_>>());
+    let values = large_values();
+    world.apply(&names.iter().zip(&values).map(|(key, value)| (&key[..], Some(&value[..]))).collect::<Vec<_>>());
     let clients = watchers_of_all_keys(&world, count).await;
     world.apply_in_bulk(&names.iter().map(|key| (&key[..], None)).collect::<Vec<_>>());
     settle().await;
@@ -175,8 +180,14 @@ fn stalled_clients_hold_little_of_a_large_revision_and_delay_nobody() {
 
         world.put("later", "v");
         let events = clients[9].events(101).await;
-        assert_eq!(mod_revisions(&events[99..]), [3, 4]);
-        assert!(events[..100].iter().all(|event| event.prev_kv.as_ref().unwrap().value.len() == 100_000));
+        assert_eq!(mod_revisions(&events), [&[3; 100][..], &[4]].concat());
+        let previous = |events: &[Event]| Vec::from_iter(events.iter().map(|one| one.prev_kv.clone().unwrap().value));
+        assert!(previous(&events[..100]) == large_values());
+
+        let mut narrow = world.client();
+        narrow.watch(WatchCreateRequest { range_end: "0010".into(), prev_kv: true, start_revision: 3, ..create("0") });
+        assert!(narrow.next().await.created);
+        assert!(previous(&narrow.next().await.events) == large_values()[..10]);
 
         clients.clear();
         assert_eq!((world.hub.inner.outbox.thread_bytes.get(), world.publisher.statistics().pending_events), (0, 0));
