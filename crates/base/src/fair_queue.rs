@@ -9,7 +9,7 @@ pub enum Choice {
     Take,
     /// The connection loses its turn.
     Skip,
-    /// The connection keeps its turn, and nothing is taken.
+    /// The item stays first in the queue, and all other items wait behind it.
     Wait,
 }
 

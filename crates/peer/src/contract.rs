@@ -38,7 +38,7 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// The bytes of received entries that wait for the log, for the store, or for the next commit of the database.
     fn waiting_entry_bytes(&self) -> usize;
 
-    /// Whether the member is out of memory for keys, and runs a compaction that may free some.
+    /// Whether the index is nearly out of memory, and a compaction or an unapplied entry may still free some.
     fn is_making_room(&self) -> bool {
         false
     }

@@ -49,7 +49,7 @@ impl CatchUpPace {
         }
     }
 
-    /// Lets a follower that catches up free memory before it gets more entries.
+    /// Delays committed log entries while the follower's index has no memory for their keys.
     pub(crate) async fn wait_for_room(&self, is_making_room: impl Fn() -> bool) {
         let began = Instant::now();
         while self.bytes_max.is_some() && is_making_room() && began.elapsed() < ROOM_PAUSE_MAX {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::revision::Revision;
 
-/// What knows the deleted keys. Both methods may take the index lock.
+/// Supplies the keys of a bulk deletion. Both methods may take the index lock.
 pub(crate) trait TombstoneSource: Send + Sync {
     fn read(&self) -> Box<dyn Iterator<Item = (Revision, Bytes)> + Send>;
 

@@ -438,7 +438,7 @@ pub(super) trait StreamedFrames {
     /// Encodes a little more, which may be nothing.
     fn poll_encode(&mut self, pieces: &mut Pieces, context: &mut Context<'_>) -> Poll<Result<(), HistoryFailure>>;
 
-    /// Tells compactions that the client is still reading.
+    /// Records that the watch's client is still reading, so that a compaction keeps waiting for it.
     fn record_progress(&self);
 }
 

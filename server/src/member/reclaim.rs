@@ -111,7 +111,7 @@ async fn compact_ahead(core: &Core) {
     }
 }
 
-/// How much is used of the quota or of the index's memory, whichever is fuller.
+/// The used fraction of the backend quota or of the index's memory limit, whichever is larger.
 fn used_share(core: &Core) -> f64 {
     let of_quota = core.config.store.quota_backend_bytes.map(|quota| core.backend.in_use_bytes() as f64 / quota as f64);
     of_quota.unwrap_or(0.0).max(core.budget.index_bytes() as f64 / core.budget.plan().index_max() as f64)
@@ -159,7 +159,11 @@ async fn compact_if(core: &Core, is_needed: impl Fn() -> bool) -> bool {
         ),
         Err(EtcdError::Compacted) => {}
         Err(error) => {
-            tracing::warn!(revision, %error, "failed to compact the oldest history");
+            tracing::warn!(
+                revision,
+                %error,
+                "failed to compact the history; puts may soon be refused (NOSPACE). Run `kvorumctl why`"
+            );
             return false;
         }
     }

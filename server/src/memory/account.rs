@@ -28,7 +28,7 @@ pub struct Accounts {
     thread: usize,
     limits: BufferLimits,
     queues: RefCell<[FairQueue<Option<IpAddr>, Waiter>; 2]>,
-    /// For each pool, whether calls wait for it.
+    /// Whether calls wait for memory, and whether writes wait for room in the log. Indexed by [`Pool`].
     is_awaited: [Cell<bool>; 2],
     /// For each pool, whether the call whose turn it is waits for what other connections hold.
     is_starved: [Cell<bool>; 2],

@@ -315,7 +315,7 @@ impl Index {
         })
     }
 
-    /// Like [`Self::free_some_values`], to make room for the index of a received database.
+    /// Frees cached values like [`Self::free_some_values`], so that the index of the leader's snapshot fits.
     pub(crate) fn give_up_some_values(&mut self, from: &[u8], kept_bytes: &mut u64) -> Option<Box<[u8]>> {
         let before = self.value_bytes;
         let next = self.free_some_values(from, kept_bytes);

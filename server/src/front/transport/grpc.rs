@@ -331,7 +331,7 @@ enum MessageSource {
 }
 
 impl MessageReader {
-    /// Bytes of an incomplete message count towards `account`.
+    /// A request that has arrived only in part counts as memory of its connection, in `account`.
     pub fn new(body: Body, frames: MessageFrames, account: &Rc<Account>, inflating: &InflateTurns) -> Self {
         let incomplete = IncompleteMessage::new(account);
         let body = FramedBody { body, frames, ended: false, incomplete, inflating: inflating.clone(), turn: None };

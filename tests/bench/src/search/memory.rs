@@ -25,7 +25,7 @@ const MIXES_PER_SEED: usize = 5;
 /// How often the quiet client reads, and the memory is measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Tries at least this many mixes, from the seed `first_seed` on. Fails if there are findings.
+/// Runs at least `mixes` random combinations of loads against `server`. Fails if the member mishandles one.
 pub fn run(server: &Path, first_seed: u64, mixes: usize) -> Result<(), String> {
     let seeds = mixes.div_ceil(MIXES_PER_SEED);
     let mut found = 0;

@@ -9,7 +9,9 @@ pub struct ControlGroup(PathBuf);
 
 impl ControlGroup {
     pub fn new(number: usize, mebibytes: u64) -> Result<Self, String> {
-        let failed = |error: std::io::Error| format!("cannot make a memory control group: {error}");
+        let failed = |error: std::io::Error| {
+            format!("cannot create a memory cgroup (needs write access to /sys/fs/cgroup): {error}")
+        };
         let groups = std::fs::read_to_string("/proc/self/cgroup").map_err(failed)?;
         let own = groups.lines().find_map(|line| line.split_once(":memory:")).ok_or("this needs cgroup version 1")?.1;
 
