@@ -17,6 +17,11 @@ impl Status {
         Self { code, message: message.into() }
     }
 
+    /// The status of a call that its client has given up; the text is Go's.
+    pub fn canceled() -> Self {
+        Self::new(Code::Canceled, "context canceled")
+    }
+
     /// The status for a service or method that does not exist or is not implemented; the text is grpc-go's.
     pub fn unimplemented(path: &str, has_service: impl Fn(&str) -> bool) -> Self {
         match path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) {

@@ -101,7 +101,7 @@ impl Dispatcher {
             match check {
                 Some(LeaderCheck::Passed) => this.identify(call, message, respond),
                 Some(_) => replies.fail(call.method, respond, EtcdError::NoLeader),
-                None => replies.fail(call.method, respond, Status::new(Code::Canceled, "context canceled")),
+                None => replies.fail(call.method, respond, Status::canceled()),
             }
         });
     }
@@ -124,7 +124,7 @@ impl Dispatcher {
             };
             match identity {
                 Some(identity) => this.admit(call, identity, began.elapsed(), message, respond),
-                None => replies.fail(call.method, respond, Status::new(Code::Canceled, "context canceled")),
+                None => replies.fail(call.method, respond, Status::canceled()),
             }
         });
     }
@@ -195,11 +195,7 @@ impl Dispatcher {
                     _ => Some(work.await),
                 };
                 let Some((result, waits)) = observed else {
-                    return this.context.replies.fail(
-                        call.method,
-                        respond,
-                        Status::new(Code::Canceled, "context canceled"),
-                    );
+                    return this.context.replies.fail(call.method, respond, Status::canceled());
                 };
                 respond.add_to_record(|record| record.record_task(waits));
 

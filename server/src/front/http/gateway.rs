@@ -246,7 +246,7 @@ impl GatewayReply {
                             .as_ref()
                             .map_or(Poll::Pending, |client| client.poll_closed_by_client(self.takes_lock, context))
                     );
-                    ReplyPart::End(Err(Status::new(Code::Canceled, "context canceled")))
+                    ReplyPart::End(Err(Status::canceled()))
                 }
             };
             match part {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use kvorum_api::{Code, EtcdError, GrpcMethod, LogIndex};
+use kvorum_api::{EtcdError, GrpcMethod, LogIndex};
 use kvorum_replica::Outcome;
 use kvorum_store::{
     Access, DecodeError, RequestKind, check_delete_range, check_put, check_range, check_txn, decode_txn, is_read_only,
@@ -122,9 +122,7 @@ impl Kv {
         let CallContext { core, replies, .. } = &*self.context;
         match wait_for_room(core, cost).await {
             Err(error) => replies.fail(call.method, respond, error),
-            Ok(()) if respond.is_abandoned() => {
-                replies.fail(call.method, respond, Status::new(Code::Canceled, "context canceled"))
-            }
+            Ok(()) if respond.is_abandoned() => replies.fail(call.method, respond, Status::canceled()),
             Ok(()) => self.begin(method, call, message, respond),
         }
     }
@@ -190,7 +188,7 @@ impl Kv {
         mut respond: Responder,
     ) {
         let checked = respond.unless_canceled(self.copy_limit.check(&self.context.core, txn)).await;
-        match checked.unwrap_or_else(|| Err(Status::new(Code::Canceled, "context canceled"))) {
+        match checked.unwrap_or_else(|| Err(Status::canceled())) {
             Ok(()) => self.propose(&call, write, respond),
             Err(status) => self.context.replies.fail(call.method, respond, status),
         }
@@ -267,7 +265,7 @@ impl Kv {
             match write.respond.unless_canceled(grant).await {
                 Some(Ok(grant)) => propose(PendingWrite { _grant: Some(grant), ..write }),
                 Some(Err(_)) => replies.fail(write.method, write.respond, EtcdError::Timeout),
-                None => replies.fail(write.method, write.respond, Status::new(Code::Canceled, "context canceled")),
+                None => replies.fail(write.method, write.respond, Status::canceled()),
             }
         });
     }

@@ -3,6 +3,7 @@
 //! exclude each other.
 
 use bytes::Bytes;
+use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_api::etcdserverpb::request_op::Request;
@@ -13,7 +14,6 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_api::mvccpb::KeyValue;
 use kvorum_api::mvccpb::event::EventType;
-use kvorum_api::{Code, EtcdError};
 
 use super::parts::Parts;
 use crate::front::transport::{Responder, Status, deadline_reached};
@@ -97,7 +97,7 @@ pub async fn wait_for_turn(
         }
     };
     let waited = respond.unless_canceled(waiting).await.filter(|_| !respond.is_abandoned());
-    let waited = waited.unwrap_or_else(|| Err(Status::new(Code::Canceled, "context canceled")));
+    let waited = waited.unwrap_or_else(|| Err(Status::canceled()));
     if waited.is_err() {
         // If this fails, the key ends with its lease.
         drop(parts.txn(&give_up(name, place)).await);
