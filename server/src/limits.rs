@@ -44,6 +44,9 @@ pub const COUNTED_REQUEST_BYTES_MIN: usize = 1024;
 /// A connection may hold this much of the memory budget, and of the log, without waiting for its turn.
 pub const SMALL_HOLDING_BYTES: usize = 16 * 1024;
 
+/// How much of a stream's replies is queued for a socket that takes nothing, if memory is plentiful; h2's default.
+pub const SEND_BUFFER_BYTES_MAX: usize = 400 * 1024;
+
 /// The memory of a call that waits, without its request: its task and its HTTP/2 stream.
 pub const WAITING_CALL_BYTES: usize = 4 * 1024;
 

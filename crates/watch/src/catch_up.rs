@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvorum_store::watch::{Deliveries, Delivery, Interest};
-use kvorum_store::{Event, EventBatch, KvBytes, Previous};
+use kvorum_store::{Event, EventBatch, KvBytes};
 use tokio::sync::Notify;
 
 use self::schedule::Schedule;
@@ -256,6 +256,11 @@ impl CatchUp {
                 places.into_iter().zip(values).collect()
             };
 
+            if let Some(streamed) = (start..slice.end).find(|batch| self.must_stream(window, *batch, &previous)) {
+                slice = slice.cut_at(streamed, start, window);
+                self.match_batches(group, &window.batches, start, streamed, usize::MAX);
+            }
+
             if slice.is_large {
                 drop(previous);
                 let history = self.source(pin.as_ref());
@@ -271,6 +276,14 @@ impl CatchUp {
             }
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Whether the window's batch with this index may be too large for a watcher while memory is scarce.
+    fn must_stream(&self, window: &HistoryWindow, batch: usize, previous: &PreviousValues) -> bool {
+        let places = (0..window.batches[batch].events.len()).map(|event| (batch as u32, event as u32));
+        self.inner
+            .outbox
+            .must_stream(|| places.map(|place| event_at(window, place, Some(previous)).field_length()).sum())
     }
 
     /// Records that a group of watchers needs revision `next`, and merges it with any queued group that needs the same
@@ -371,21 +384,10 @@ impl CatchUp {
         let mut events = Vec::new();
         for deliveries in self.deliveries.by_watcher() {
             let watcher = deliveries[0].watcher;
-            let wants_previous = state.wants_previous(watcher);
+            let previous = state.wants_previous(watcher).then_some(previous);
             events.clear();
-            events.extend(deliveries.iter().map(|delivery| {
-                let event = event_of(window, delivery);
-                let previous = match &event.previous {
-                    _ if !wants_previous || event.created => None,
-                    Previous::Known(kv) => Some(kv),
-                    _ => previous.get(&(delivery.batch, delivery.event)).and_then(Option::as_ref),
-                };
-                EventRef { event, previous }
-            }));
-
-            if let Some(revision) = state.append_from_history(watcher, &events) {
-                state.park(watcher, group, revision);
-            }
+            events.extend(deliveries.iter().map(|one| event_at(window, (one.batch, one.event), previous)));
+            state.append_from_history(watcher, group, &events);
         }
     }
 }
@@ -421,4 +423,10 @@ impl Slice {
 
 fn event_of<'a>(window: &'a HistoryWindow, delivery: &Delivery) -> &'a Event {
     &window.batches[delivery.batch as usize].events[delivery.event as usize]
+}
+
+/// The event with these indexes of batch and event. `previous` is `None` for a watcher that wants no previous values.
+fn event_at<'a>(window: &'a HistoryWindow, place: (u32, u32), previous: Option<&'a PreviousValues>) -> EventRef<'a> {
+    let carried = EventRef::of(&window.batches[place.0 as usize].events[place.1 as usize], previous.is_some());
+    EventRef { previous: carried.previous.or_else(|| previous?.get(&place)?.as_ref()), ..carried }
 }

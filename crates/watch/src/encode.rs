@@ -9,7 +9,7 @@ use kvorum_api::prost::length_delimiter_len;
 use kvorum_store::{Event, EventKind, KvBytes, Previous};
 
 use super::HeaderSource;
-use super::outbox::{OutboxHandle, Sink};
+use super::outbox::{OutboxHandle, SHARE_BYTES_MIN, Sink};
 
 /// The maximum size of a response that combines several revisions. gRPC clients accept 4 MiB by default; the margin
 /// lets a proxy replace the watch id with a longer one.
@@ -113,6 +113,12 @@ impl<'a> EventRef<'a> {
     pub(super) fn field_length(&self) -> usize {
         let inner = self.message_length();
         1 + length_delimiter_len(inner) + inner
+    }
+
+    /// How much of that field each watcher needs a copy of.
+    pub(super) fn copied_length(&self) -> usize {
+        let values = self.previous.into_iter().chain([&self.event.kv]).map(|kv| kv.len());
+        self.field_length() - values.filter(|length| *length >= SHARE_BYTES_MIN).sum::<usize>()
     }
 
     /// The encoded bytes that precede the event's `KeyValue` in the response.

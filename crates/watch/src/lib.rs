@@ -45,12 +45,14 @@ pub use stream::{StreamEnd, reason, serve_stream};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Supplies the fields of response headers, except the revision.
+/// Supplies the fields of response headers.
 pub trait HeaderSource {
     fn cluster_id(&self) -> u64;
     fn member_id(&self) -> u64;
     /// The current term, which may change between two responses.
     fn raft_term(&self) -> u64;
+    /// The revision that a read would report now. Its events may not be published yet.
+    fn store_revision(&self) -> i64;
 }
 
 /// Checks users' permissions to watch keys.

@@ -23,7 +23,7 @@ use super::{WatchLimits, catch_up::CatchUpSignal};
 use std::sync::Arc;
 
 /// Encoded values of this size or more are queued by reference instead of being copied into the outbox's buffer.
-const SHARE_BYTES_MIN: usize = 16 * 1024;
+pub(super) const SHARE_BYTES_MIN: usize = 16 * 1024;
 
 /// The same size within a response that alone fills an outbox, because every watcher may have such a response queued.
 const SHARE_BYTES_MIN_IF_LONG: usize = 512;
@@ -48,6 +48,19 @@ pub(super) struct OutboxShared {
     pub(super) thread_bytes: Cell<usize>,
     pub(super) counters: Arc<ThreadCounters>,
     pub(super) catch_up: Rc<CatchUpSignal>,
+}
+
+impl OutboxShared {
+    /// Whether the thread's unread events are at their limit.
+    pub(super) fn is_scarce(&self) -> bool {
+        self.thread_bytes.get() >= self.limits.thread_bytes
+    }
+
+    /// Whether a revision of this size must be streamed. Each outbox takes one more revision however scarce memory is,
+    /// so that no client waits for another; hundreds of stalled clients must not hold a large one each.
+    pub(super) fn must_stream(&self, revision_bytes: impl FnOnce() -> usize) -> bool {
+        self.is_scarce() && revision_bytes() > 4 * self.limits.outbox_bytes_floor
+    }
 }
 
 struct OutboxState {
@@ -116,7 +129,7 @@ impl OutboxState {
         let limits = &self.shared.limits;
         self.bytes >= limits.outbox_bytes
             || self.messages >= limits.outbox_messages
-            || (self.bytes >= limits.outbox_bytes_floor && self.shared.thread_bytes.get() >= limits.thread_bytes)
+            || (self.bytes >= limits.outbox_bytes_floor && self.shared.is_scarce())
     }
 
     /// Whether the outbox is at most half full, and not held back by the thread's limit on queued bytes. Watchers that
@@ -125,13 +138,15 @@ impl OutboxState {
         let limits = &self.shared.limits;
         self.bytes <= limits.outbox_bytes / 2
             && self.messages <= limits.outbox_messages / 2
-            && (self.bytes < limits.outbox_bytes_floor || self.shared.thread_bytes.get() < limits.thread_bytes)
+            && (self.bytes < limits.outbox_bytes_floor || !self.shared.is_scarce())
     }
 
     fn close_tail(&mut self, ends_message: bool) {
         if !self.tail.is_empty() {
+            // The rest of a buffer keeps all of it allocated, so only a small buffer is used further.
+            let is_small = self.tail.capacity() < TAKEN_BYTES_MAX;
             let chunk = Chunk {
-                bytes: self.tail.split().freeze(),
+                bytes: if is_small { self.tail.split() } else { std::mem::take(&mut self.tail) }.freeze(),
                 messages: self.tail_messages,
                 events: self.tail_events,
                 ends_message,
@@ -205,7 +220,7 @@ impl OutboxState {
     fn poll_streamed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), HistoryFailure>> {
         while self.chunks.front().is_some_and(|chunk| chunk.bytes.is_empty()) {
             let (left, frames) = self.streamed.front_mut().expect("an empty chunk stands for a streamed response");
-            let mut pieces = Pieces::default();
+            let mut pieces = Pieces { is_scarce: self.shared.is_scarce(), ..Pieces::default() };
             ready!(frames.poll_encode(&mut pieces, context))?;
             pieces.close_tail();
 
@@ -299,8 +314,12 @@ impl OutboxHandle {
     /// they are below it.
     pub(super) fn scarce_room(&self) -> Option<usize> {
         let OutboxState { shared, bytes, .. } = &*self.state.borrow();
-        let is_scarce = shared.thread_bytes.get() >= shared.limits.thread_bytes;
-        is_scarce.then(|| shared.limits.outbox_bytes_floor.saturating_sub(*bytes))
+        shared.is_scarce().then(|| shared.limits.outbox_bytes_floor.saturating_sub(*bytes))
+    }
+
+    /// See [`OutboxShared::must_stream`].
+    pub(super) fn must_stream(&self, revision_bytes: impl FnOnce() -> usize) -> bool {
+        self.state.borrow().shared.must_stream(revision_bytes)
     }
 
     pub(super) fn client(&self) -> Option<SocketAddr> {
@@ -418,7 +437,14 @@ pub(super) trait Sink {
 
 impl Sink for FrameWriter<'_> {
     fn put(&mut self, bytes: &[u8]) {
-        self.state.tail.put_slice(bytes);
+        // A long response gets several buffers, so that each is freed once it is sent.
+        let room = TAKEN_BYTES_MAX.saturating_sub(self.state.tail.len());
+        let (fitting, rest) = bytes.split_at(room.min(bytes.len()));
+        self.state.tail.put_slice(fitting);
+        if !rest.is_empty() {
+            self.state.close_tail(false);
+            self.state.tail.put_slice(rest);
+        }
         self.written += bytes.len();
     }
 
@@ -453,6 +479,8 @@ pub(super) struct Size {
 #[derive(Default)]
 pub(super) struct Pieces {
     pub(super) size: Size,
+    /// Memory is scarce, so these pieces must not keep a large value allocated.
+    pub(super) is_scarce: bool,
     chunks: Vec<Chunk>,
     tail: Vec<u8>,
 }

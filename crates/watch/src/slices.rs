@@ -12,7 +12,7 @@ use crate::history::{HistoryFailure, HistorySource, SliceRequest};
 
 const SLICE_EVENTS_MAX: usize = 1024;
 
-/// The slices that a thread keeps for watchers that are a little behind others.
+/// The slices that a thread keeps for the responses that it is encoding. Any other slice is read again.
 const RECENT_BYTES_MAX: usize = 4 << 20;
 
 /// What the large revisions of one thread share.
@@ -28,7 +28,7 @@ impl SliceCache {
     fn keep(&self, slice: &Rc<EventBatch>, bytes: usize) {
         let mut recent = self.recent.borrow_mut();
         recent.push_back((Rc::clone(slice), bytes));
-        while recent.iter().map(|(_, bytes)| bytes).sum::<usize>() > RECENT_BYTES_MAX {
+        while recent.len() > 1 && recent.iter().map(|(_, bytes)| bytes).sum::<usize>() > RECENT_BYTES_MAX {
             recent.pop_front();
         }
     }

@@ -128,6 +128,8 @@ pub(super) struct HubState {
     /// How many watchers were canceled as compacted since the last call of `WatchHub::take_compacted`.
     pub(super) compacted: u64,
     active: bool,
+    /// The streams whose progress request waits for this thread to receive a revision, each with that revision.
+    awaited_progress: BTreeMap<usize, i64>,
     backlog: VecDeque<Published>,
     /// How many batches of the first element of `backlog` have been delivered.
     backlog_offset: usize,
@@ -163,6 +165,7 @@ impl HubState {
             synced,
             delivered,
             active: false,
+            awaited_progress: BTreeMap::new(),
             backlog: VecDeque::new(),
             backlog_offset: 0,
             compacted: 0,
@@ -176,7 +179,14 @@ impl HubState {
     /// Delivers published events, until `deliveries_per_turn` or `bytes_per_turn` says that the thread must do other
     /// work. Returns true if more are waiting.
     pub(super) fn deliver_turn(&mut self) -> bool {
-        self.deliver_published(self.config.limits.deliveries_per_turn, self.config.limits.bytes_per_turn)
+        let has_more =
+            self.deliver_published(self.config.limits.deliveries_per_turn, self.config.limits.bytes_per_turn);
+        let due = self.awaited_progress.iter().filter(|(_, revision)| **revision <= self.delivered);
+        for stream in Vec::from_iter(due.map(|(stream, _)| *stream)) {
+            self.awaited_progress.remove(&stream);
+            self.report_progress(stream, self.delivered);
+        }
+        has_more
     }
 
     /// Delivers everything that was published before the call.
@@ -299,8 +309,8 @@ impl HubState {
                 };
                 events.push(EventRef { event, previous });
             }
-            if missing {
-                // A previous value is not in memory, and this thread must not wait for the backend.
+            // This thread must not wait for a previous value from the backend, and only history can be streamed.
+            if missing || stream.outbox.must_stream(|| events.iter().map(EventRef::copied_length).sum()) {
                 self.unsync(group[0].watcher, batch.revision, pin);
                 continue;
             }
@@ -360,7 +370,7 @@ impl HubState {
 
     /// Takes an unsynced watcher out of its group until its outbox has room. The watcher then resumes at revision
     /// `position`.
-    pub(super) fn park(&mut self, watcher: u32, group: usize, position: i64) {
+    fn park(&mut self, watcher: u32, group: usize, position: i64) {
         let pin = self.groups[group].pin.clone();
         self.park_with(watcher, position, pin.as_ref());
     }
@@ -468,6 +478,7 @@ impl HubState {
     }
 
     pub(super) fn close_stream(&mut self, stream: usize) {
+        self.awaited_progress.remove(&stream);
         let watches = std::mem::take(&mut self.streams[stream].watches);
         for entry in watches.into_values() {
             if let WatchEntry::Live(watcher) = entry {
@@ -723,10 +734,20 @@ impl HubState {
             && self.delivered >= watcher.start_revision
     }
 
-    /// Answers a progress request with one response for the whole stream, if the stream has watchers and all are
-    /// synced. Otherwise the request gets no answer, as in etcd, and the client must ask again.
+    /// Answers a progress request once this thread has the events of all revisions that an earlier read can have seen.
+    /// After an older revision, a GET of Kubernetes would wait 100 ms for its next request. Only one request of a stream
+    /// waits; a further one is answered at once.
     pub(super) fn answer_progress_request(&mut self, stream: usize) {
+        let wanted = self.header.store_revision();
         let revision = self.current_revision();
+        if revision >= wanted || !self.active || self.awaited_progress.insert(stream, wanted).is_some() {
+            self.report_progress(stream, revision);
+        }
+    }
+
+    /// Sends one response for the whole stream, if the stream has watchers and all are synced. Otherwise a progress
+    /// request gets no answer, as in etcd, and the client must ask again.
+    fn report_progress(&mut self, stream: usize, revision: i64) {
         let mut live = self.streams[stream].watches.values().filter_map(|entry| match entry {
             WatchEntry::Live(watcher) => Some(&self.watchers[*watcher as usize]),
             WatchEntry::Compacted => None,
@@ -785,14 +806,19 @@ impl HubState {
         }
     }
 
-    /// Appends events from history for one watcher, in as few responses as their size allows. Returns the revision from
-    /// which on the events did not fit into the watcher's outbox.
-    pub(super) fn append_from_history(&mut self, watcher: u32, events: &[EventRef<'_>]) -> Option<i64> {
-        let watcher = &mut self.watchers[watcher as usize];
+    /// Appends events from history for one watcher, in as few responses as their size allows. The watcher leaves its
+    /// group at the first revision that does not fit into its outbox.
+    pub(super) fn append_from_history(&mut self, number: u32, group: usize, events: &[EventRef<'_>]) {
+        let watcher = &mut self.watchers[number as usize];
         let stream = &self.streams[watcher.stream];
-        let first_revision = |events: &[EventRef<'_>]| events.first().map(|first| first.event.revision.main);
+        let first_revision = events[0].event.revision.main;
         if stream.outbox.is_full() {
-            return first_revision(events);
+            return self.park(number, group, first_revision);
+        }
+        if stream.outbox.must_stream(|| events[..events_within(0, events)].iter().map(EventRef::field_length).sum()) {
+            // Memory has become scarce during this delivery. The next read streams the revision.
+            let pin = self.groups[group].pin.clone();
+            return self.unsync(number, first_revision, pin.as_ref());
         }
         let fitting = stream.outbox.scarce_room().map_or(events.len(), |room| events_within(room, events));
         let (mut events, left) = events.split_at(fitting);
@@ -808,7 +834,9 @@ impl HubState {
             append_events(&stream.outbox, shape, response);
             events = rest;
         }
-        first_revision(left)
+        if let Some(first) = left.first() {
+            self.park(number, group, first.event.revision.main);
+        }
     }
 
     /// Whether a watcher is still in a group whose history is being delivered. No watcher joins such a group, so a

@@ -33,7 +33,10 @@ use crate::front::transport::{
     Port, PortContent, Responder, Status, deadline_reached, gather,
 };
 use crate::front::turning_away::{self, is_diagnosis};
-use crate::limits::{CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, GO_AWAY_MILLISECONDS, REQUEST_END_SECONDS_MAX};
+use crate::limits::{
+    CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, GO_AWAY_MILLISECONDS, REQUEST_END_SECONDS_MAX,
+    SEND_BUFFER_BYTES_MAX,
+};
 use crate::member::core::outages::Refusal;
 use crate::memory::Account;
 
@@ -131,6 +134,7 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let (socket, flusher) = gather(ClientSocket::new(stream, limits_pings.then_some(config.keepalive.gap_min)));
     let handshake = bursts::server_builder()
         .initial_window_size(http.account.stream_window)
+        .max_send_buffer_size(SEND_BUFFER_BYTES_MAX.min(http.account.stream_window as usize))
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(config.concurrent_streams_max.min(CONNECTION_STREAMS_MAX))
         .handshake::<_, Payload>(socket);
@@ -329,7 +333,7 @@ fn begin_call(
             tokio::task::spawn_local(async move {
                 let message = tokio::select! {
                     message = respond.unless_canceled(poll_fn(|context| messages.poll_message(context))) => {
-                        message.unwrap_or_else(|| Some(Err(Status::new(Code::Canceled, "context canceled"))))
+                        message.unwrap_or_else(|| Some(Err(Status::canceled())))
                     }
                     () = deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
                 };

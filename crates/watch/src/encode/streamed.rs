@@ -1,12 +1,14 @@
 //! The response of one watcher to a large revision. gRPC puts the length of a message before it, so the response is
-//! first measured. It is then encoded slice by slice, as its client reads: a stalled client holds one slice.
+//! first measured. It is then encoded slice by slice, as its client reads: a stalled client holds one piece.
 //!
 //! The bytes equal those of [`crate::encode::append_events`].
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use kvorum_api::framing::{HEAD_BYTES, head};
 use kvorum_api::status::MESSAGE_BYTES_MAX;
 use kvorum_store::watch::Watch;
@@ -78,7 +80,7 @@ impl MeasuredResponse {
         let framing_bytes = messages * (HEAD_BYTES + self.base.len()) + (messages - 1) * FRAGMENT_FLAG.len();
         let size = Size { bytes: framing_bytes + bytes, messages, events };
         let next = self.first;
-        (size, StreamedResponse { measured: self, revision, next, reading: None, slice: None, unsent_bytes: 0 })
+        (size, StreamedResponse { measured: self, revision, next, reading: None, sent_of_event: 0, unsent_bytes: 0 })
     }
 }
 
@@ -88,16 +90,14 @@ pub(crate) struct StreamedResponse {
     revision: Rc<SlicedRevision>,
     next: Place,
     reading: Option<HistoryFuture<Rc<EventBatch>>>,
-    slice: Option<Rc<EventBatch>>,
+    /// How much of the next event is encoded already.
+    sent_of_event: usize,
     /// What is missing of a fragment that has begun; 0 between two fragments.
     unsent_bytes: usize,
 }
 
 impl StreamedResponse {
     fn poll_slice(&mut self, context: &mut Context<'_>) -> Poll<Result<Rc<EventBatch>, HistoryFailure>> {
-        if let Some(slice) = self.slice.take() {
-            return Poll::Ready(Ok(slice));
-        }
         if self.next.slice == self.revision.slice_count() {
             return Poll::Ready(Err(self.revision.changed()));
         }
@@ -119,9 +119,11 @@ impl StreamedResponse {
         }
 
         let event = EventRef::of(event, watch.wants_previous);
-        self.unsent_bytes =
-            self.unsent_bytes.checked_sub(event.field_length()).ok_or_else(|| self.revision.changed())?;
-        event.write(pieces);
+        let rest = event.field_length() - self.sent_of_event;
+        let length = if pieces.is_scarce { rest.min(PIECE_BYTES) } else { rest };
+        self.unsent_bytes = self.unsent_bytes.checked_sub(length).ok_or_else(|| self.revision.changed())?;
+        event.write(&mut Excerpt { pieces, skipped: self.sent_of_event, length });
+        self.sent_of_event = if length < rest { self.sent_of_event + length } else { 0 };
         if self.unsent_bytes == 0 {
             pieces.end_message(fragment.events);
             fragments.pop_front();
@@ -135,11 +137,13 @@ impl StreamedFrames for StreamedResponse {
         let slice = ready!(self.poll_slice(context))?;
         for event in &slice.events[self.next.event..] {
             if pieces.size.bytes >= PIECE_BYTES || self.measured.fragments.is_empty() {
-                self.slice = Some(slice);
                 return Poll::Ready(Ok(()));
             }
             if self.measured.watch.receives(event) {
                 self.encode(event, pieces)?;
+            }
+            if self.sent_of_event > 0 {
+                return Poll::Ready(Ok(()));
             }
             self.next.event += 1;
         }
@@ -149,5 +153,39 @@ impl StreamedFrames for StreamedResponse {
 
     fn record_progress(&self) {
         self.revision.history.record_progress();
+    }
+}
+
+/// Passes on `length` bytes of what is written, after the first `skipped`.
+struct Excerpt<'a> {
+    pieces: &'a mut Pieces,
+    skipped: usize,
+    length: usize,
+}
+
+impl Excerpt<'_> {
+    /// Which of the next `written` bytes are passed on.
+    fn advance(&mut self, written: usize) -> Range<usize> {
+        let start = self.skipped.min(written);
+        let end = written.min(start + self.length);
+        self.skipped -= start;
+        self.length -= end - start;
+        start..end
+    }
+}
+
+impl Sink for Excerpt<'_> {
+    fn put(&mut self, bytes: &[u8]) {
+        let part = self.advance(bytes.len());
+        self.pieces.put(&bytes[part]);
+    }
+
+    fn put_piece(&mut self, bytes: Bytes) {
+        let part = self.advance(bytes.len());
+        if part.len() == bytes.len() { self.pieces.put_piece(bytes) } else { self.pieces.put(&bytes[part]) }
+    }
+
+    fn share_bytes_min(&self) -> usize {
+        self.pieces.share_bytes_min()
     }
 }

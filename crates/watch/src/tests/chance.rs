@@ -132,6 +132,8 @@ fn random_limits(random: &mut Random) -> WatchLimits {
         deliveries_per_turn: 1 + random.below(20).min(random.below(20)) as usize,
         revision_deliveries: 1 << random.below(8),
         moves_per_turn: 1 + random.below(5) as usize,
+        thread_bytes: 1 << random.between(4, 16),
+        outbox_bytes_floor: random.between(1, 40) as usize,
         ..WatchLimits::default()
     }
 }

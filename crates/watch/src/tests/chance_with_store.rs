@@ -140,6 +140,8 @@ fn random_member(random: &mut Random) -> Member {
         history_revisions: random.between(1, 30) as usize,
         deliveries_per_turn: random.between(1, 20) as usize,
         moves_per_turn: random.between(1, 5) as usize,
+        thread_bytes: 1 << random.between(4, 16),
+        outbox_bytes_floor: random.between(1, 40) as usize,
         ..WatchLimits::default()
     };
     Member::new(random.below(8) as usize, if random.chance(300) { 0 } else { u64::MAX }, limits)

@@ -195,6 +195,37 @@ fn stalled_clients_hold_little_of_a_large_revision_and_delay_nobody() {
 }
 
 #[test]
+fn while_memory_is_scarce_stalled_clients_hold_little_of_any_revision() {
+    run(|| async {
+        for (keys, value_bytes, is_live) in [(1, 600_000, false), (300, 2_000, false), (300, 2_000, true)] {
+            let limits = WatchLimits { thread_bytes: 100_000, ..WatchLimits::default() };
+            let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+            let value = String::from_iter(('a'..='w').cycle().take(value_bytes));
+            let names: Vec<String> = (0..keys).map(|number| format!("{number:04}")).collect();
+            let write = || world.apply(&Vec::from_iter(names.iter().map(|key| (&key[..], Some(&value[..])))));
+
+            let mut clients = Vec::from_iter((0..20).map(|_| world.client()));
+            (!is_live).then(write);
+            for client in &mut clients {
+                client.watch(WatchCreateRequest { start_revision: 2, ..all_keys() });
+                assert!(client.next().await.created);
+            }
+            is_live.then(write);
+            for client in &mut clients {
+                client.chunk().await;
+            }
+            let held = world.hub.inner.outbox.thread_bytes.get();
+            assert!(held < 2 * 600_000, "{held} bytes for {keys} keys");
+
+            for client in clients.iter_mut().rev() {
+                let events = client.events(keys).await;
+                assert!(events.iter().all(|event| event.kv.as_ref().unwrap().value == value.as_bytes()));
+            }
+        }
+    });
+}
+
+#[test]
 fn nothing_follows_a_response_whose_rest_cannot_be_read() {
     run(|| async {
         let (world, mut clients) = watchers_of_large_deletion(1).await;

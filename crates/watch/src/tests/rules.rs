@@ -303,6 +303,22 @@ fn a_watch_from_a_compacted_revision_is_canceled_and_the_stream_stays() {
 }
 
 #[test]
+fn progress_on_request_reaches_the_revision_of_an_earlier_read() {
+    run(|| async {
+        let world = World::new(config());
+        let mut client = world.client();
+        client.watched(create("a")).await;
+        let applied = world.store.lock().unwrap().apply(&[("other", Some("x"))]);
+        client.ask_progress();
+        client.silent().await;
+
+        world.publisher.publish(vec![applied].into());
+        assert_eq!(revision_of(&client.next().await), 2);
+        client.silent().await;
+    });
+}
+
+#[test]
 fn progress_on_request_needs_every_watcher_synced() {
     run(|| async {
         let world = World::new(config());

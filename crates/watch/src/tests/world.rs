@@ -31,7 +31,7 @@ use super::super::{
 
 pub(super) const TERM: u64 = 7;
 
-pub(super) struct Header;
+struct Header(Arc<Mutex<Store>>);
 
 impl HeaderSource for Header {
     fn cluster_id(&self) -> u64 {
@@ -39,6 +39,9 @@ impl HeaderSource for Header {
     }
     fn member_id(&self) -> u64 {
         10_276_657_743_932_975_437
+    }
+    fn store_revision(&self) -> i64 {
+        self.0.lock().unwrap().revision()
     }
     fn raft_term(&self) -> u64 {
         TERM
@@ -227,7 +230,7 @@ impl World {
     pub(super) fn with_history(config: WatchConfig, history: Rc<dyn HistorySource>, store: Arc<Mutex<Store>>) -> Self {
         let publisher = WatchPublisher::new(1);
         let permits = Rc::new(Permits::default());
-        let hub = publisher.attach(config, Rc::new(Header), history, permits.clone());
+        let hub = publisher.attach(config, Rc::new(Header(Arc::clone(&store))), history, permits.clone());
         for task in hub.tasks() {
             tokio::task::spawn_local(task);
         }

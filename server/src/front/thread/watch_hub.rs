@@ -40,6 +40,10 @@ impl HeaderSource for CoreHeader {
         self.0.config.member_id.0
     }
 
+    fn store_revision(&self) -> i64 {
+        self.0.reader.revision()
+    }
+
     fn raft_term(&self) -> u64 {
         #[cfg(test)]
         self.0.panic_points.strike(crate::member::panic_points::PanicPoint::WatchHeader);

@@ -177,6 +177,33 @@ async fn a_burst_of_more_writes_than_fit_into_memory_is_served() {
 }
 
 #[tokio::test]
+async fn watchers_that_never_read_their_history_delay_no_other_one() {
+    let Some((member, peak)) = start() else { return };
+    for batch in 0..3 {
+        member.client().put("large", vec![b'v'; MEGABYTE]).await;
+        member.client().kv().txn(long_keys(batch)).await.expect("there is room");
+    }
+    let endpoint = Endpoint::from_shared(member.url().to_owned()).expect("a URL").initial_stream_window_size(65_535);
+    let watch = async |start_revision| {
+        let create = pb::WatchCreateRequest { start_revision, prev_kv: true, ..watch_all() };
+        let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+        let mut client = pb::watch_client::WatchClient::new(endpoint.connect_lazy());
+        client.watch(tokio_stream::once(request)).await.expect("a stream").into_inner()
+    };
+
+    let mut stalled = Vec::new();
+    for number in 0..400 {
+        stalled.push(watch(2 + number % 6).await);
+    }
+    let mut reading = watch(2).await;
+    let mut events = 0;
+    while events < 303 {
+        events += reading.message().await.expect("no error").expect("no end").events.len();
+    }
+    peak.check();
+}
+
+#[tokio::test]
 async fn a_fleet_reads_one_large_key_beside_clients_that_never_read() {
     let Some((member, peak)) = start() else { return };
     member.client().put("small", "1").await;
