@@ -4,6 +4,7 @@ pub mod auth;
 mod auth_cost;
 mod backup;
 mod beside;
+mod cached_get;
 mod catch_up;
 mod cluster_failover;
 mod cluster_put;
@@ -108,6 +109,7 @@ pub const ALL: &[Case] = &[
     secure_cluster::TXN,
     cluster_read::FOLLOWER,
     cluster_read::UNDER_WRITE,
+    cached_get::CASE,
     cluster_failover::KILLED,
     cluster_failover::ASKED,
     kubernetes::CASE,

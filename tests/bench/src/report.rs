@@ -157,7 +157,7 @@ impl Line {
         let base = self.figures.get(BASE)?.get(&figure)?;
         let subject = self.figures.get(SUBJECT)?.get(&figure)?;
         let is_ratio_already = matches!(figure, Figure::OverQuiet | Figure::CpuOverPlain);
-        (*base > 0.0 && !is_ratio_already && !TEXT_ONLY_FIGURES.contains(&figure))
+        ((0.01..=100.0).contains(&(subject / base)) && !is_ratio_already && !TEXT_ONLY_FIGURES.contains(&figure))
             .then(|| format!("{}x", short(subject / base)))
     }
 
