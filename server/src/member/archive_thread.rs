@@ -233,9 +233,9 @@ impl Member for ArchivedMember {
                 );
             }
             Event::Began { timeline, .. } if event.is_warning() => {
-                let hint = "expected after a restore by etcdutl, or if the archive was emptied or unmounted. Otherwise \
-                    the data directory may be an older copy, and acknowledged writes may be lost: compare the \
-                    timelines with `kvorumutl archive list`";
+                let hint = "nothing is wrong if you have just restored this cluster, or emptied or unmounted the \
+                    archive. Otherwise the data directory may be an older copy: compare the timelines with \
+                    `kvorumutl archive list`";
                 tracing::warn!(archive, timeline, reason, hint, "began a new timeline in the archive");
             }
             Event::Began { timeline, .. } => {

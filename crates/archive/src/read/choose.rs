@@ -222,9 +222,24 @@ fn select(all: &[Described], at: At) -> Result<&Described, Error> {
         candidates.retain(|described| !has_ended(described));
     }
 
+    // Times go on across a restore, whereas revisions and log indexes may repeat.
+    if matches!(at, At::Latest | At::Time(_)) {
+        candidates.retain(|earlier| !begun.iter().any(|later| has_replaced(later, earlier)));
+    }
+
     match candidates[..] {
         [] => all.first().ok_or(Error::Empty),
         [only] => Ok(only),
         _ => Err(Error::SeveralTimelines(candidates.iter().map(|described| described.timeline.clone()).collect())),
     }
+}
+
+/// Whether an operator's restore or forced cluster began `later` after `earlier` had ended. A timeline that began
+/// otherwise may be that of an empty cluster, founded by mistake.
+fn has_replaced(later: &Described, earlier: &Described) -> bool {
+    let Some((identity, end)) = later.identity.as_ref().zip(earlier.timeline.last) else { return false };
+    identity.origin.is_some()
+        && later.timeline.gap.is_none()
+        && later.timeline.number > earlier.timeline.number
+        && end.time <= identity.began.time
 }

@@ -112,13 +112,16 @@ fn a_marked_cluster_begins_a_timeline_and_leaves_the_old_one_alone() {
         let contents = new.objects.contents();
         assert!(written.iter().all(|(name, content)| contents.get(name) == Some(content)));
 
-        assert!(matches!(new.check(At::Latest, None), Err(Error::SeveralTimelines(all)) if all.len() == 2));
+        for at in [At::Latest, At::Time(new.now())] {
+            assert_eq!(new.check(at, None).map(|point| point.timeline), Ok(2));
+        }
         assert_eq!(old.check(At::Time(time), None).map(|point| point.timeline), Ok(1));
         assert_eq!(ready(new.archive().highest_revision()), Ok(new.current().revision));
         old.restart(0);
         old.elect(0);
-        old.work(1);
+        old.work(20);
         old.check_latest(1);
+        assert!(matches!(new.check(At::Latest, None), Err(Error::SeveralTimelines(all)) if all.len() == 2));
         ready(new.archive().remove_timeline(2, false)).expect("removed");
         assert_eq!(old.check(At::Latest, None).map(|point| point.timeline), Ok(1));
     }

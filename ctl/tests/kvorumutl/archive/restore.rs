@@ -99,7 +99,8 @@ fn the_printed_arguments_give_all_members_the_same_data_while_the_archive_grows(
         site.run(&format!("{keys} --at 3 --timeline 1")).check(0, &["keep 1"]);
         drop(members);
 
-        site.run("kvorumutl snapshot restore --at latest").check(1, &["\n  --timeline 1 ", "\n  --timeline 2 "]);
+        site.run("kvorumutl snapshot restore --at latest --data-dir again").check(0, &["on timeline 2"]);
+        site.run("kvorumutl snapshot restore --at 9000000000").check(1, &["\n  --timeline 1 ", "\n  --timeline 2 "]);
         let old = site.run("kvorumutl snapshot restore --at latest --timeline 1 -w json").check(0, &[]).json();
         assert_eq!((&old["revision"], &old["newRevision"]), (&3.into(), &4_000_000_000_i64.into()));
         site.run("kvorumutl archive list").check(0, &["Timeline 1 of", &format!("Timeline 2 of cluster {cluster_id}")]);
