@@ -323,6 +323,9 @@ impl Remote {
             tokio::time::timeout(self.shared.config.read_timeout, connection.send(request)).await.map_err(silent)??;
 
         let (head, mut body) = response.into_parts();
+        if head.status == StatusCode::SERVICE_UNAVAILABLE {
+            return Err(io::Error::other("it is starting, or a proxy in front of it has no backend"));
+        }
         if !identity::offers_streams(&head.headers) {
             return Err(io::Error::other("unsupported stream type"));
         }
