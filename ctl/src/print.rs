@@ -70,6 +70,17 @@ pub fn columns(headers: &[&str], rows: &[Vec<String>]) -> Vec<String> {
     all().map(line).collect()
 }
 
+/// Asks a question, and blocks until standard input has the answer. Anything but yes means no.
+pub fn is_confirmed(question: &str) -> bool {
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    let read = std::io::stdin().read_line(&mut answer);
+    if !answer.ends_with('\n') {
+        eprintln!();
+    }
+    read.is_ok() && ["y", "yes"].iter().any(|yes| answer.trim().eq_ignore_ascii_case(yes))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@ mod certs;
 mod directory;
 mod hashkv;
 mod new_member;
+mod recover;
 mod replay;
 mod restore;
 mod restore_archive;
@@ -37,8 +38,7 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 pub static PROGRAM: Program = Program {
     root: Command {
         name: "kvorumutl",
-        about: "Restore and check backups, make certificates, and work on the data directory of a member that is \
-            stopped.",
+        about: "Restore and check backups, make certificates, and work on the data directory of a member.",
         examples: &[
             ("Check a backup that `kvorumctl snapshot save` wrote", "kvorumutl snapshot status backup.db -w table"),
             ("Make a new data directory from it", "kvorumutl snapshot restore backup.db --data-dir new-data"),
@@ -123,6 +123,7 @@ pub static PROGRAM: Program = Program {
                 action: Action::Run(directory::migrate),
                 ..Command::EMPTY
             },
+            recover::COMMAND,
             verify::COMMAND,
             Command {
                 name: "hashkv",
@@ -152,7 +153,7 @@ pub static PROGRAM: Program = Program {
     groups: &[],
     common_flags: &[],
     footer: "",
-    own_commands: &["archive", "certs"],
+    own_commands: &["archive", "certs", "recover"],
     later_commands: &["verify", "revoke"],
     lenient_commands: &["export"],
     own_flags: &["archive", "at", "timeline", "to-snapshot"],

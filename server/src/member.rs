@@ -53,6 +53,7 @@ pub mod housekeeping;
 pub mod leader;
 pub mod leases;
 pub mod lost_files;
+mod lost_majority;
 pub mod mailbox;
 pub mod membership_changes;
 pub mod memory_watch;

@@ -95,10 +95,12 @@ use crate::start::recovery::{checkpoint_interval, open};
 use crate::start::startup_listener::StartupListener;
 use kvorum_auth::Authenticator;
 use kvorum_base::urls::Url;
+use kvorum_cluster::lost_majority::Census;
 use kvorum_config::{Config, Misconfiguration};
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use kvorum_peer::{Dialer, PeerAnswers, PeerConfig, PeerEvents, PeerTransport};
+use kvorum_start::actions::Permit;
 use kvorum_start::reading::Fault;
 use kvorum_telemetry::audit::{Audit, RecoveredLog};
 use kvorum_telemetry::metrics::Metrics;
@@ -195,6 +197,7 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
     }
     descriptors::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
     let allowed = decision::decide(config, &network, &progress.tasks)?;
+    let permit = allowed.permit.clone();
     let opened = open(config, allowed, &progress.tasks)?;
     // Lock memory after the database is open, so that a limit too low for the database is reported here.
     if config.store.memory_mlock {
@@ -300,6 +303,9 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
     }
     running.start_workers(&workers, worker_count(config), startup_listener.close())?;
     let files = MemberFiles::real(config.member_paths());
+    if let Permit::Recover(request) = permit {
+        request.reply(&files, Census::default()).map_err(StartError::of)?;
+    }
     let client_port = PendingClientPort { core: Arc::clone(&core), urls: urls.clone(), files };
 
     let housekeeping = Housekeeping {

@@ -151,6 +151,12 @@ pub async fn plan(
     }
 }
 
+/// How many of these members count against `--max-learners` at a start. Voters that are returning do not, because
+/// `kvorumutl recover` turns all voters but one into learners.
+pub fn count_learners<'m>(members: impl IntoIterator<Item = &'m Member>) -> usize {
+    members.into_iter().filter(|member| member.is_learner && !crate::successor::promotes_itself(member.id)).count()
+}
+
 /// Refuses the start if the cluster has more learners than `--max-learners`.
 pub fn check_learners(learners: usize, max_learners: i64) -> Result<(), BootstrapError> {
     if i64::try_from(learners).unwrap_or(i64::MAX) > max_learners {
@@ -353,10 +359,13 @@ pub async fn check_admission(
         return Ok(());
     }
 
-    if !is_compatible(members, *member_id, config.request_timeout, peers).await {
+    // Learners that join at the same time would wait for each other's answers.
+    let is_joining = |id| remotes.iter().any(|remote| remote.id == id && remote.is_learner && !remote.has_started());
+    let asked: Vec<Member> = members.iter().filter(|member| !is_joining(member.id)).cloned().collect();
+    if !is_compatible(&asked, *member_id, config.request_timeout, peers).await {
         return Err(with_remedy("incompatible with current running cluster", remedies::INCOMPATIBLE));
     }
-    check_learners(remotes.iter().filter(|member| member.is_learner).count(), config.max_learners)
+    check_learners(count_learners(remotes), config.max_learners)
 }
 
 /// Why the configured members are not those of the cluster, in etcd's words.

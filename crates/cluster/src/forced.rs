@@ -42,7 +42,13 @@ pub struct UnreadableEntry {
 }
 
 /// Computes the new log of the member `own_id`. `log` must match its backend, which holds the entries up to `applied`.
-pub fn force(log: RecoveredLog, applied: LogIndex, own_id: MemberId) -> Result<Forced, UnreadableEntry> {
+/// The new cluster gets `learners`, whatever its limit for them is.
+pub fn force(
+    log: RecoveredLog,
+    applied: LogIndex,
+    own_id: MemberId,
+    learners: &[Member],
+) -> Result<Forced, UnreadableEntry> {
     let last_index = log.last_index();
     let last_term = log.entries.last().map_or(log.snapshot.term, |entry| Term(entry.term()));
     let mut kept = log.entries;
@@ -67,7 +73,9 @@ pub fn force(log: RecoveredLog, applied: LogIndex, own_id: MemberId) -> Result<F
         }
     }
 
-    written.extend(members.changes_to(own_id).into_iter().zip(last_index.0 + 1..).map(|(change, index)| Entry {
+    let mut changes = members.changes_to(own_id);
+    changes.extend(learners.iter().map(|learner| add_change(learner, learners.len())));
+    written.extend(changes.into_iter().zip(last_index.0 + 1..).map(|(change, index)| Entry {
         r#type: Some(EntryType::EntryConfChange as i32),
         term: Some(term.0),
         index: Some(index),

@@ -10,6 +10,7 @@ pub mod addresses;
 pub mod bootstrap;
 pub mod flags;
 pub mod forced;
+pub mod lost_majority;
 pub mod monitor;
 pub mod reconfiguration;
 pub mod registry;

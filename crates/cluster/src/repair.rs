@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::PeerMembers;
 use crate::reconfiguration::{self, healthy_voters_for_promotion, healthy_voters_for_removal, majority};
 use crate::start_mark::has_published;
-use crate::successor::{is_successor, successor_id};
+use crate::successor::{is_seat_of, is_successor, successor_id};
 use crate::survey::{Standing, Survey, Witness};
 use crate::verdict::Flags;
 
@@ -329,7 +329,12 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
 /// member's address, unless an operator has replaced the files' owner by `listed` already.
 fn replaced_id(origin: &Origin, cluster: &PeerMembers, listed: &Member) -> Result<MemberId, Obstacle> {
     if origin.history.zip(cluster.history).is_some_and(|(own, its)| own != its) {
-        return Err(Obstacle::OtherHistory);
+        // Only a seat that `kvorumutl recover` has kept for the owner of the files leads into another history.
+        let owner = match origin.owner {
+            Some((cluster_id, owner)) => (cluster_id == cluster.cluster_id).then_some(owner),
+            None => origin.members.iter().copied().find(|id| is_seat_of(listed, *id)),
+        };
+        return owner.filter(|owner| is_seat_of(listed, *owner)).ok_or(Obstacle::OtherHistory);
     }
 
     let is_listed = |id: &MemberId| cluster.member(*id).is_some();
@@ -360,7 +365,8 @@ fn list_for<'a>(replacement: &Replacement, survey: &'a Survey) -> Result<&'a Pee
         Some((now, then)) => now.0 != then,
         None => remaining < replacement.other_voters.len().min(2),
     };
-    if has_changed { Err(Obstacle::ClusterHasChanged) } else { Ok(cluster) }
+    let has_seat = cluster.members.iter().any(|member| is_seat_of(member, replacement.old_id));
+    if has_changed && !has_seat { Err(Obstacle::ClusterHasChanged) } else { Ok(cluster) }
 }
 
 fn remove(local: &Local, note: &Note, replacement: &Replacement, survey: &Survey) -> Result<Step, Obstacle> {

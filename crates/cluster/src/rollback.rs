@@ -50,7 +50,7 @@ pub enum Step {
 pub enum Obstacle {
     #[error("listening for voters that joined after the copy was made")]
     Callers,
-    #[error("{0} does not answer, and may have the newest data. Start it. If it is gone for good, {FORCE}")]
+    #[error("{0} does not answer, and may have the newest data. Start it. If it is gone for good, {RECOVER}")]
     Silent(Member),
     #[error("{0} runs etcd or an earlier release, and so does not tell how new its data are. To continue, {FORCE}")]
     Unknown(Member),
@@ -73,6 +73,7 @@ pub enum Obstacle {
     Unproven,
 }
 
+const RECOVER: &str = "run `kvorumutl recover` at a surviving member";
 const FORCE: &str = "start the member with the newest data with --force-new-cluster, and add the others again";
 
 /// Decides for the member that has the standing `own`, and whose stored member list is `cluster`. `port` must have been

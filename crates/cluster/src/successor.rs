@@ -15,6 +15,11 @@ pub(crate) fn is_successor(member: &Member, id: MemberId) -> bool {
     std::iter::successors(next(&id), next).take(SUCCESSORS_MAX).any(|id| id == member.id)
 }
 
+/// Whether `member` is a learner that was added in the place of the member `id`, and has never run.
+pub(crate) fn is_seat_of(member: &Member, id: MemberId) -> bool {
+    member.is_learner && !member.has_started() && is_successor(member, id)
+}
+
 /// The id of the member that replaces `old`. If the new member shall vote, its id says so: see [`promotes_itself`].
 pub(crate) fn successor_id(old: &Member) -> MemberId {
     let hash = ids::member_id(&old.peer_urls, &format!("successor of {:x}", old.id), None);

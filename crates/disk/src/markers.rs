@@ -70,6 +70,10 @@ pub enum Marker {
     Repair,
     /// A member without data has seen that its cluster exists.
     ClusterExists,
+    /// What `kvorumutl recover` asks of the member.
+    RecoverRequest,
+    /// The member's reply to that.
+    RecoverReply,
 }
 
 impl Marker {
@@ -84,6 +88,8 @@ impl Marker {
             Self::Rollback => "rollback",
             Self::Repair => "repair",
             Self::ClusterExists => "cluster-exists",
+            Self::RecoverRequest => "recover-request",
+            Self::RecoverReply => "recover-reply",
         }
     }
 
@@ -91,7 +97,7 @@ impl Marker {
         match self {
             Self::LogIdOfLog | Self::Replay => &places.wal,
             // These must outlast the folder `member`, or are needed before it exists.
-            Self::Repair | Self::ClusterExists => places.data_directory(),
+            Self::Repair | Self::ClusterExists | Self::RecoverRequest | Self::RecoverReply => places.data_directory(),
             _ => &places.member,
         }
     }
@@ -99,7 +105,15 @@ impl Marker {
     /// Whether the file begins with a checksum, and is replaced atomically. The others are overwritten in place, which
     /// needs no free space.
     fn has_checksum(self) -> bool {
-        matches!(self, Self::Replay | Self::Rollback | Self::Repair | Self::ClusterExists)
+        matches!(
+            self,
+            Self::Replay
+                | Self::Rollback
+                | Self::Repair
+                | Self::ClusterExists
+                | Self::RecoverRequest
+                | Self::RecoverReply
+        )
     }
 }
 

@@ -11,6 +11,7 @@ use kvorum_store::Member;
 
 use crate::changes::Change;
 use crate::reading::Reading;
+use crate::recover_request::RecoverRequest;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
@@ -69,6 +70,9 @@ pub enum Permit {
     Restart,
     /// The member continues alone, as `--force-new-cluster` asks.
     Force,
+    /// The member continues alone, and keeps [seats](kvorum_cluster::lost_majority::seats) for the others. It must then
+    /// reply to the request.
+    Recover(RecoverRequest),
     /// The disk is empty, and the member founds or joins a cluster.
     First {
         plan: BootstrapPlan,

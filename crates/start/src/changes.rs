@@ -1,12 +1,14 @@
 //! All that a start writes before the member may run. Nothing here deletes data, and each change can be repeated after
 //! a crash.
 
+use kvorum_cluster::lost_majority::{Census, Veto};
 use kvorum_cluster::repair::Note;
 use kvorum_cluster::survey::Resumption;
 use kvorum_disk::directory::aside;
 use kvorum_disk::{DiskError, Marker, MemberFiles};
 
 use crate::notes;
+use crate::recover_request::RecoverRequest;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -21,6 +23,12 @@ pub enum Change {
     MoveMember(Note),
     /// Lets a member on an older copy of its disk run again.
     Resume(Resumption),
+    /// Copies all files of the member, and then saves what is left of the request. A failure ends the request.
+    KeepCopy {
+        unix_seconds: u64,
+        rest: RecoverRequest,
+    },
+    Reply(RecoverRequest, Census),
 }
 
 impl Change {
@@ -39,6 +47,10 @@ impl Change {
                 notes::save_repair(files, note)
             }
             Self::Resume(resumption) => notes::save_resumption(files, resumption),
+            Self::KeepCopy { unix_seconds, rest } => aside::copy_member(&**file_system, places, *unix_seconds)
+                .and_then(|()| rest.write(files))
+                .or_else(|error| rest.reply(files, Veto::CopyFailed(error.to_string()).into())),
+            Self::Reply(request, census) => request.reply(files, census.clone()),
         }
     }
 }

@@ -23,6 +23,7 @@ pub mod log;
 pub mod machine;
 pub mod notes;
 pub mod reading;
+pub mod recover_request;
 pub mod replay;
 pub mod settings;
 

@@ -137,6 +137,7 @@ pub fn align(
         members: membership.members.clone(),
         // A removal that is only in the log may not be committed.
         removed: restored.membership.removed.clone(),
+        last: log.last_position(),
         needs_conversion: false,
     };
     Ok(JudgedLog { log, before_received, newest_snapshot: newest_snapshot.index, data, membership, setback, pair })

@@ -10,11 +10,13 @@
 //! | damaged | rebuilds its database, or replaces itself; without `--auto-repair` it exits (`recovery`) |
 //! | refused | exits |
 //!
-//! Before all that, a member with `--force-new-cluster` asks whether its cluster works without it (`forcing`).
+//! Before all that, a member serves a request of `kvorumutl recover` (`lost_majority`), and with `--force-new-cluster`
+//! it asks whether its cluster works without it (`forcing`).
 
 mod first_start;
 mod forcing;
 mod known_peers;
+mod lost_majority;
 mod recovery;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ use self::known_peers::{KnownPeers, own_addresses_in};
 use crate::actions::{Action, Delivery, Event, Exit, Heard, Letter, Permit, Questions};
 use crate::changes::Change;
 use crate::reading::{Contents, Notes, Reading};
+use crate::recover_request::RecoverRequest;
 use crate::settings::Settings;
 
 /// The longest pause between two rounds, and the least time before a proposal is repeated.
@@ -65,6 +68,8 @@ pub struct Start {
     settings: Settings,
     /// `--force-new-cluster` is given, and the member has not decided yet whether to obey it.
     may_force: bool,
+    /// The order of `kvorumutl recover` that the member has decided to obey.
+    obeyed: Option<RecoverRequest>,
     /// What the files held at the last reading.
     contents: Contents,
     notes: Notes,
@@ -108,6 +113,7 @@ impl Start {
         let start = Self {
             may_force: std::mem::take(&mut settings.flags.is_forced),
             settings,
+            obeyed: None,
             contents: Contents::Empty,
             notes: Notes::default(),
             attempt: Attempt::default(),
@@ -179,6 +185,9 @@ impl Start {
     }
 
     fn decide(&mut self, now: MemberTime) -> Action {
+        if let Some(request) = self.notes.recover_request.filter(|_| !self.settings.flags.is_forced) {
+            return self.consider_recovering(now, request);
+        }
         match self.effective_contents().clone() {
             Contents::Empty => self.start_empty(now),
             _ if self.may_force => self.consider_forcing(now),
@@ -200,7 +209,9 @@ impl Start {
         }
 
         match verdict::decide(&evidence) {
-            Verdict::Serve if self.settings.flags.is_forced => Action::Run(Permit::Force),
+            Verdict::Serve if self.settings.flags.is_forced => {
+                Action::Run(self.obeyed.map_or(Permit::Force, Permit::Recover))
+            }
             Verdict::Serve => Action::Run(Permit::Restart),
             Verdict::Wait(_) if heard.is_none() => Action::Ask(questions),
             Verdict::Wait(_) => self.wait(None),

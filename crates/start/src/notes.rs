@@ -74,10 +74,10 @@ pub fn forget_loss(files: &MemberFiles) -> Result<(), DiskError> {
     files.remove(Marker::DataLoss).and_then(|()| files.remove(Marker::Rollback))
 }
 
-fn read_json<T: DeserializeOwned>(files: &MemberFiles, marker: Marker) -> Result<Stored<T>, DiskError> {
+pub(crate) fn read_json<T: DeserializeOwned>(files: &MemberFiles, marker: Marker) -> Result<Stored<T>, DiskError> {
     Ok(files.read(marker)?.parsed(|json| serde_json::from_slice(&json).ok()))
 }
 
-fn write_json(files: &MemberFiles, marker: Marker, note: &impl Serialize) -> Result<(), DiskError> {
+pub(crate) fn write_json(files: &MemberFiles, marker: Marker, note: &impl Serialize) -> Result<(), DiskError> {
     files.write(marker, &serde_json::to_vec(note).expect("plain fields always serialize"))
 }

@@ -21,6 +21,7 @@ use kvorum_node::restart::saved_commit;
 use kvorum_store::Restored;
 
 use crate::log::{self, JudgedLog, StoredDatabase};
+use crate::recover_request::RecoverRequest;
 use crate::settings::Settings;
 use crate::{notes, replay};
 
@@ -76,6 +77,7 @@ pub enum Rebuild {
 #[derive(Clone, Debug, Default)]
 pub struct Notes {
     pub repair: Option<repair::Note>,
+    pub recover_request: Option<RecoverRequest>,
     /// The file `cluster-exists`, which counts only with `--auto-repair`.
     pub has_met_cluster: bool,
     /// The names in the folders of the member and of its log. They change when a volume is mounted there.
@@ -164,7 +166,8 @@ pub fn read(
     } else {
         None
     };
-    let notes = Notes { repair, has_met_cluster, file_names, room: database.room(), unix_seconds };
+    let recover_request = RecoverRequest::read(files);
+    let notes = Notes { repair, recover_request, has_met_cluster, file_names, room: database.room(), unix_seconds };
     Ok(Reading { notes, contents, log_owner })
 }
 

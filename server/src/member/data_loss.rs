@@ -31,6 +31,7 @@ pub fn evidence_of(core: &Core, flags: Flags) -> Evidence {
         member_id: core.config.member_id,
         members: membership.members.clone(),
         removed: membership.removed.clone(),
+        last: core.raft().consensus().last_position(),
         needs_conversion: false,
     };
     let first_election = core.raft().consensus().first_election();

@@ -16,6 +16,7 @@ use crate::member::core::Core;
 use crate::member::core::outages::{Outage, Refusal};
 use crate::member::corruption::{Checks, CoreView};
 use crate::member::diagnostics;
+use crate::member::lost_majority;
 use crate::member::misplaced_data::MisplacedDataCheck;
 use crate::member::peer_bridge::PeerBridge;
 use crate::member::quota_recheck;
@@ -104,6 +105,7 @@ impl Housekeeping {
             self.misplaced_data.watch(),
             quota_recovery::run(&self.core),
             repair::restart_when_damaged(&self.core, &self.dialer, &self.repair_files),
+            lost_majority::serve_requests(&self.core, &self.dialer, &self.bridge),
             diagnostics::watch_condition(&self.core)
         );
     }

@@ -189,8 +189,11 @@ impl PeerBridge {
         let directory = MemberPaths::new(&flags.data_dir, None).member;
         let bridge = Weak::clone(&self.weak_self);
         let body = move || {
-            let may_be_copy = flags.repairs_itself && !core.lifecycle.is_ready();
-            let transport = bridge.upgrade().filter(|_| may_be_copy).and_then(|bridge| bridge.transport());
+            // A removal that is not in the member's own log may be that of a repair or of `kvorumutl recover`.
+            let has_missed_removal =
+                core.leader().is_none() && !core.reader.members().removed.contains(&core.config.member_id);
+            let may_return = flags.repairs_itself && (has_missed_removal || !core.lifecycle.is_ready());
+            let transport = bridge.upgrade().filter(|_| may_return).and_then(|bridge| bridge.transport());
             let successor = transport.and_then(|transport| repair::find_successor(&core, &transport, &flags));
             if let Some(successor) = successor {
                 let found =

@@ -160,7 +160,7 @@ impl<'a> Host<'a> {
                 Action::Send(letter) => Event::Sent(inquiry::send(self.network.dialer, &letter).await),
                 Action::Change(change) => self.change(start, &change)?,
                 Action::Wait { pause, reason } => {
-                    self.wait_log.record(reason.as_deref());
+                    self.wait_log.record(reason.as_deref(), start.loss());
                     self.network.wait_reason.set(reason);
                     tokio::time::sleep(pause).await;
                     Event::Done
@@ -259,11 +259,16 @@ impl WaitLog {
         Self { logged: String::new(), changes: RepeatLimit::per_minute(10), repeats: RepeatLimit::per_minute(1) }
     }
 
-    fn record(&mut self, reason: Option<&str>) {
+    fn record(&mut self, reason: Option<&str>, loss: Option<&str>) {
         let Some(reason) = reason else { return };
         let limit = if reason == self.logged { &self.repeats } else { &self.changes };
         limit.report(|_| {
-            tracing::warn!(for_why = false, reason, "this member waits, and serves nothing");
+            tracing::warn!(
+                for_why = false,
+                reason,
+                error_without_repair = loss,
+                "this member waits, and serves nothing"
+            );
             reason.clone_into(&mut self.logged);
         });
     }

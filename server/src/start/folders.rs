@@ -21,8 +21,8 @@ pub(super) fn warn_of_folders(config: &Config) {
     for path in left_by_repairs(config) {
         tracing::warn!(
             path = %path.display(),
-            "this folder has the member's files from before a repair, and takes up disk space. Remove it once you have \
-             checked the disk"
+            "this folder has the member's files from before a repair or a recovery, and takes up disk space. Remove it \
+             once you have checked the disk"
         );
     }
     for path in LmdbBackend::unused_folders(&config.member_paths().backend()).unwrap_or_default() {

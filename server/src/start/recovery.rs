@@ -10,6 +10,7 @@ use kvorum_base::ids::to_hex;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan};
 use kvorum_cluster::forced::{self, Forced};
+use kvorum_cluster::lost_majority::seats;
 use kvorum_cluster::survey::Resumption;
 use kvorum_config::{ClusterState, Config, memory};
 use kvorum_disk::directory::log_id;
@@ -54,7 +55,7 @@ pub struct Opened {
     pub compaction_pending: bool,
     /// Whether the data directory already had a write-ahead log.
     pub is_restart: bool,
-    /// Whether the member has obeyed `--force-new-cluster`.
+    /// Whether the member has obeyed `--force-new-cluster` or `kvorumutl recover`.
     pub is_forced: bool,
     /// The members that a joining member contacts before its log contains the member list.
     pub initial_peers: Vec<Member>,
@@ -66,8 +67,8 @@ pub struct Opened {
 /// Opens or creates the files of a member that may run, and rebuilds the store and raft from them.
 pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<Opened, StartError> {
     let Allowed { lock, stored, permit, settings, inquiry } = allowed;
-    let is_forced = permit == Permit::Force;
-    let plan = if let Permit::First { plan, .. } = permit { Some(plan) } else { None };
+    let is_forced = matches!(permit, Permit::Force | Permit::Recover(_));
+    let plan = if let Permit::First { plan, .. } = &permit { Some(plan.clone()) } else { None };
     let is_restart = plan.is_none();
 
     // Create the folders of a new member, or convert the database that etcd has left.
@@ -136,7 +137,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
 
     // Start raft from the log, at the position that the database has reached. A founder's log gets its first entries.
     let newest_snapshot = log.judged.as_ref().map_or(LogIndex(0), |judged| judged.newest_snapshot);
-    let start = log.into_start(&restored, config, &backend, is_forced)?;
+    let start = log.into_start(&restored, config, &backend, &permit)?;
     let consensus_config = ConsensusConfig {
         member_id: start.metadata.node_id,
         election_ticks: clamp(config.election_ticks()).max(2),
@@ -274,7 +275,7 @@ pub fn checkpoint_interval(config: &Config) -> Option<Duration> {
     config.feature_gates.lease_checkpoint.then_some(config.store.lease_checkpoint_interval)
 }
 
-fn since_epoch() -> Duration {
+pub(super) fn since_epoch() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
@@ -383,9 +384,9 @@ impl Log {
         restored: &Restored,
         config: &Config,
         backend: &LmdbBackend,
-        is_forced: bool,
+        permit: &Permit,
     ) -> Result<StartedLog, StartError> {
-        let Some(JudgedLog { mut log, before_received, .. }) = self.judged.take() else {
+        let Some(JudgedLog { mut log, before_received, data, .. }) = self.judged.take() else {
             let founders = || Ok::<_, StartError>(self.bootstrap_members);
             let start = kvorum_node::restart(RecoveredLog::default(), restored, founders)?;
             return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start });
@@ -401,8 +402,10 @@ impl Log {
             backend.clear_received_mark().map_err(StartError::of)?;
         }
 
-        if is_forced {
-            log = self.force(log, restored)?;
+        match permit {
+            Permit::Force => log = self.force(log, restored, &[])?,
+            Permit::Recover(_) => log = self.force(log, restored, &seats(data.members.values(), data.member_id))?,
+            Permit::Restart | Permit::First { .. } => {}
         }
 
         let founders = || self.founders_again(config);
@@ -410,14 +413,14 @@ impl Log {
         Ok(StartedLog { metadata: self.metadata, wal: self.wal, start })
     }
 
-    /// Implements `--force-new-cluster`: all entries of the log are kept and count as committed, followed by
-    /// configuration changes that remove all other members. The changes are synced to the log before this returns.
-    fn force(&mut self, log: RecoveredLog, restored: &Restored) -> Result<RecoveredLog, StartError> {
+    /// Forces a new cluster: all entries of the log are kept and count as committed, followed by configuration changes
+    /// that remove all other members and add `seats`. The changes are synced to the log before this returns.
+    fn force(&mut self, log: RecoveredLog, restored: &Restored, seats: &[Member]) -> Result<RecoveredLog, StartError> {
         let RecoveredLog { snapshot, hard_state: before, .. } = log;
         let conf_state = log.conf_state.clone();
         let own = self.metadata.node_id;
         let Forced { kept, written, hard_state } =
-            forced::force(log, restored.consistent_index, own).map_err(StartError::of)?;
+            forced::force(log, restored.consistent_index, own, seats).map_err(StartError::of)?;
 
         let added: Result<Vec<LogEntry>, _> = written.iter().cloned().map(LogEntry::from_message).collect();
         let added = added.map_err(StartError::of)?;
@@ -429,8 +432,8 @@ impl Log {
             local_member_id = %to_hex(own),
             wal_commit_index = before.commit.0,
             commit_index = hard_state.commit.0,
-            "--force-new-cluster: this member continues alone as a new cluster; all entries of its log count as \
-             committed"
+            "{}: this member continues alone as a new cluster; all entries of its log count as committed",
+            if seats.is_empty() { "--force-new-cluster" } else { "kvorumutl recover" }
         );
         let entries = kept.into_iter().chain(written).collect();
         Ok(RecoveredLog { hard_state, snapshot, conf_state, entries })

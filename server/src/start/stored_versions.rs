@@ -49,7 +49,7 @@ pub fn check_database(config: &Config, database: &dyn Backend, path: &Path) -> R
     check_stored_versions(database, path).map_err(Fault::refusal)?;
     let restored = read_position(database).map_err(Fault::refusal)?;
 
-    let learners = restored.membership.learners();
+    let learners = bootstrap::count_learners(restored.membership.members.values());
     bootstrap::check_learners(learners, config.cluster.max_learners)
         .map_err(|error| Fault::Refusal(format!("{error}: set --max-learners to {learners}")))?;
     let version = restored.membership.cluster_version.as_ref().and_then(|text| text.parse::<Version>().ok());

@@ -16,8 +16,9 @@ pub const DUPLICATE_URL: &str = "give each member in --initial-cluster the peer 
 
 pub const TOO_MANY_LEARNERS: &str = "give this member the --max-learners of the others, or promote or remove a learner";
 
-pub const INCOMPATIBLE: &str = "the warnings before this line name the versions. Wait until the cluster has a leader \
-    and any downgrade has ended, and use a release that supports the cluster's version";
+pub const INCOMPATIBLE: &str = "see the warnings before this line. If no member answered, check the peer URLs in \
+    --initial-cluster and in `kvorumctl member list`. Otherwise wait until the cluster has a leader and any downgrade \
+    has ended, and use a release that supports the cluster's version";
 
 pub fn for_empty_list(url: &str) -> String {
     format!("{url} lists no members: start this member again once the others serve")

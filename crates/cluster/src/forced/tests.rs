@@ -54,6 +54,10 @@ fn texts(expected: &[(u64, u64, &str)]) -> Vec<(u64, u64, String)> {
     expected.iter().map(|(index, term, text)| (*index, *term, (*text).to_owned())).collect()
 }
 
+fn force(log: RecoveredLog, applied: LogIndex, own_id: MemberId) -> Result<Forced, UnreadableEntry> {
+    super::force(log, applied, own_id, &[])
+}
+
 /// A write is acknowledged once a majority has it on disk; the commit index is only written with the next entries.
 #[test]
 fn entries_after_the_stored_commit_index_are_kept() {

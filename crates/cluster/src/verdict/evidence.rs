@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum_api::{HistoryName, MemberId};
+use kvorum_api::{HistoryName, MemberId, Position};
 use kvorum_node::DataLoss;
 use kvorum_store::Member;
 
@@ -232,6 +232,8 @@ pub struct Data {
     pub member_id: MemberId,
     pub members: BTreeMap<MemberId, Member>,
     pub removed: BTreeSet<MemberId>,
+    /// The last entry of the log.
+    pub last: Position,
     /// The database is etcd's, and a start would convert it.
     pub needs_conversion: bool,
 }

@@ -1,5 +1,5 @@
-//! Moves a member's files aside for a repair. Nothing is deleted, and a move that a crash has interrupted can be
-//! repeated.
+//! Moves a member's files aside for a repair, or copies them before a recovery. Nothing is deleted, and a move or a
+//! copy that a crash has interrupted can be repeated.
 //!
 //! The files go to the folder `before-repair-<time>` in the data directory, which then is a data directory itself. A
 //! log in a separate `--wal-dir` goes to a folder of the same name in there, because it may be on another disk.
@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::MemberPaths;
-use crate::{DiskError, FileSystem, Marker, MemberFiles, create_durable_directories};
+use crate::{DiskError, FileSystem, Marker, MemberFiles, OpenMode, create_durable_directories};
 
 const PREFIX: &str = "before-repair-";
 
@@ -48,8 +48,6 @@ pub fn move_member(file_system: &dyn FileSystem, places: &MemberPaths, unix_seco
     let is_member = |name: &str| places.member.file_name() == Some(name.as_ref());
     move_children(file_system, data_dir, &folder(data_dir, unix_seconds), is_member)?;
 
-    let is_of_log =
-        |name: &str| name.ends_with(".wal") || [Marker::LogIdOfLog.name(), Marker::Replay.name()].contains(&name);
     move_children(file_system, &places.wal, &folder(&places.wal, unix_seconds), is_of_log)
 }
 
@@ -58,6 +56,51 @@ pub fn move_database(file_system: &dyn FileSystem, places: &MemberPaths, unix_se
     let target = MemberPaths::new(&folder(places.data_directory(), unix_seconds), None).member;
     let is_generation = |name: &str| crate::lmdb::is_generation(&places.backend(), &places.member.join(name));
     move_children(file_system, &places.member, &target, is_generation)
+}
+
+/// Durably copies all files of the member to one new data directory, also a log from a separate `--wal-dir`. An
+/// incomplete copy is removed, because it may have filled the disk.
+pub fn copy_member(file_system: &dyn FileSystem, places: &MemberPaths, unix_seconds: u64) -> Result<(), DiskError> {
+    let folder = folder(places.data_directory(), unix_seconds);
+    let target = MemberPaths::new(&folder, None);
+    copy_children(file_system, &places.member, &target.member, |name| name != "wal")
+        .and_then(|()| copy_children(file_system, &places.wal, &target.wal, is_of_log))
+        .inspect_err(|_| drop(file_system.remove_directory(&folder)))
+}
+
+fn is_of_log(name: &str) -> bool {
+    name.ends_with(".wal") || [Marker::LogIdOfLog.name(), Marker::Replay.name()].contains(&name)
+}
+
+fn copy_children(
+    file_system: &dyn FileSystem,
+    source: &Path,
+    target: &Path,
+    is_chosen: fn(&str) -> bool,
+) -> Result<(), DiskError> {
+    let names = file_system.list(source).map_err(DiskError::at("list", source))?;
+    create_durable_directories(file_system, target)?;
+    // A folder that is a mount point has `lost+found`, which only root can read.
+    for name in names.iter().filter(|name| is_chosen(name) && *name != "lost+found") {
+        let path = source.join(name);
+        if file_system.list(&path).is_ok() {
+            copy_children(file_system, &path, &target.join(name), |_| true)?;
+        } else {
+            copy_file(file_system, &path, &target.join(name)).map_err(DiskError::at("copy", &path))?;
+        }
+    }
+    file_system.sync_directory(target).map_err(DiskError::at("sync", target))
+}
+
+fn copy_file(file_system: &dyn FileSystem, source: &Path, target: &Path) -> std::io::Result<()> {
+    let source = file_system.open(source, OpenMode::Read)?;
+    let target = file_system.open(target, OpenMode::CreateEmpty)?;
+    let mut block = vec![0; 1 << 20];
+    for offset in (0..source.length()?).step_by(block.len()) {
+        let read = source.read_at(offset, &mut block)?;
+        target.write_at(offset, &block[..read])?;
+    }
+    target.sync_all().map(drop)
 }
 
 /// Durably moves the chosen files and folders from `source`, if that exists, to `target`.

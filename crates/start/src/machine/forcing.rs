@@ -87,7 +87,7 @@ impl Start {
         if silent == heard.lists.len() { self.force(now) } else { self.decide(now) }
     }
 
-    fn force(&mut self, now: MemberTime) -> Action {
+    pub(super) fn force(&mut self, now: MemberTime) -> Action {
         self.may_force = false;
         self.settings.flags.is_forced = true;
         // The flag makes some files usable that were not.

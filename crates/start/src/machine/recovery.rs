@@ -113,9 +113,7 @@ impl Start {
             Step::Wait(obstacle) => {
                 // The peers of a new member may only have been down, and may have no quorum until it joins.
                 self.attempt.lacks_plan &= heard.survey.0.is_empty();
-                let reason =
-                    format!("the repair waits: {obstacle}. Without a repair, the start would fail with: {loss}");
-                self.wait(has_found_members.then_some(reason))
+                self.wait(has_found_members.then(|| format!("the repair waits: {obstacle}")))
             }
         }
     }

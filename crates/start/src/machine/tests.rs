@@ -1,6 +1,7 @@
 //! The choices of the machine itself, beside a scripted disk and cluster. The simulator tests whole starts.
 
 mod empty_disk;
+mod lost_majority;
 mod replacement;
 mod scene;
 

@@ -6,7 +6,6 @@ use kvorum_archive::{Beginning, Point, Timeline};
 use kvorum_base::{golang, ids, units};
 use kvorum_client::Header as _;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::keys::{EXACT, Keys, Selection};
 use super::plan::{Options, Plan, Planned, Step};
@@ -102,14 +101,9 @@ fn check_cluster(timelines: &[Timeline], number: u32, cluster_id: u64) -> Result
 }
 
 async fn ask(cluster_id: u64) -> Result<(), Failure> {
-    eprint!("Write these keys to cluster {}? [y/N] ", ids::to_hex(cluster_id));
-    let mut answer = String::new();
-    let read = BufReader::new(tokio::io::stdin()).read_line(&mut answer).await;
-    if read.is_ok() && ["y", "yes"].iter().any(|yes| answer.trim().eq_ignore_ascii_case(yes)) {
+    let question = format!("Write these keys to cluster {}?", ids::to_hex(cluster_id));
+    if tokio::task::spawn_blocking(move || crate::print::is_confirmed(&question)).await.unwrap_or(false) {
         return Ok(());
-    }
-    if !answer.ends_with('\n') {
-        eprintln!();
     }
     Err(Failure::new(EXIT_ERROR, "nothing was written: answer y, or add --yes"))
 }

@@ -220,7 +220,7 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
     if let Err(reason) = versions::check_cluster_version(facts.cluster_version.as_ref()) {
         findings.refuse(format!("{}: {reason}: downgrade the cluster first", path.display()));
     }
-    let learners = facts.members.iter().filter(|member| member.is_learner).count();
+    let learners = bootstrap::count_learners(&facts.members);
     if let Err(error) = bootstrap::check_learners(learners, config.cluster.max_learners) {
         findings.refuse(format!("{error}: set --max-learners to {learners}"));
     }

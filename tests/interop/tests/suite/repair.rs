@@ -1,6 +1,7 @@
 //! Members that get their data back by themselves: with `--auto-repair`, or after all disks went back to older copies.
 
 mod late_founder;
+mod lost_majority;
 mod two_faults;
 mod unpublished;
 mod waits;

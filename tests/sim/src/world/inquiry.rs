@@ -72,7 +72,7 @@ impl World {
             member_id: host.id,
             members: membership.members.clone(),
             removed: membership.removed.clone(),
-            needs_conversion: false,
+            ..Data::default()
         };
         let running = verdict::Running {
             has_leader: consensus.leader().is_some(),

@@ -81,7 +81,7 @@ impl World {
     pub(super) fn make_change(&mut self, machine: usize, change: &Change) -> Result<(), Violation> {
         self.trace("start changes files", machine, 0);
         match change {
-            Change::NoteCluster => {}
+            Change::NoteCluster | Change::KeepCopy { .. } | Change::Reply(..) => {}
             _ if self.repairs.only_good_copy == Some(machine) => {
                 let text = format!("member {:x} gives up its files: {change:?}", self.machines[machine].id);
                 return Err(Violation::new("the only good copy stays", text));

@@ -42,6 +42,7 @@ pub struct Scene {
     /// The contents of the disk, each from this millisecond on.
     pub disk: Vec<(u64, Contents)>,
     pub note: Option<Note>,
+    pub recover_request: Option<RecoverRequest>,
     /// The other members that answer, and from which millisecond on they have a quorum.
     pub running: Vec<u64>,
     pub quorum_from: u64,
@@ -82,6 +83,7 @@ impl Scene {
             flags,
             disk: vec![(0, contents)],
             note: None,
+            recover_request: None,
             running: vec![2, 3],
             quorum_from: 0,
             damaged_peer: None,
@@ -145,6 +147,8 @@ impl Scene {
             Action::Change(Change::SaveRepair(note)) => self.note = Some(note.clone()),
             Action::Change(Change::MoveMember(note)) => self.mount(Contents::Empty, Some(note.clone())),
             Action::Change(Change::MoveDatabase(note)) => self.mount(Contents::Sound(data()), Some(note.clone())),
+            Action::Change(Change::KeepCopy { rest, .. }) => self.recover_request = Some(*rest),
+            Action::Change(Change::Reply(..)) => self.recover_request = None,
             Action::Change(Change::Resume(_)) | Action::Send(_) => {}
             _ => return Some(action),
         }
@@ -191,8 +195,13 @@ impl Scene {
         let (_, contents) = self.disk.iter().rfind(|(from, _)| *from <= now.as_millis()).expect("one is from 0");
         let has_log = self.has_late_log && matches!(contents, Contents::Sound(_));
         let file_names = has_log.then(|| "0.wal".to_owned()).into_iter().collect();
-        let notes =
-            Notes { repair: self.note.clone(), has_met_cluster: self.has_met_cluster, file_names, ..Notes::default() };
+        let notes = Notes {
+            repair: self.note.clone(),
+            recover_request: self.recover_request,
+            has_met_cluster: self.has_met_cluster,
+            file_names,
+            ..Notes::default()
+        };
         let log_owner = if let Contents::Sound(data) = contents { Some(data.member_id) } else { None };
         Reading { notes, contents: with_contents.then(|| contents.clone()), log_owner }
     }

@@ -1,0 +1,51 @@
+//! A running member's part in `kvorumutl recover`: it takes the census, and restarts when the operator has confirmed.
+//! The start carries the order out (`kvorum_start`).
+
+use kvorum_cluster::lost_majority::{Census, Veto};
+use kvorum_disk::MemberFiles;
+use kvorum_disk::directory::MemberPaths;
+use kvorum_peer::{Dialer, PeerAnswers as _, questions};
+use kvorum_start::recover_request::RecoverRequest;
+use tokio::task::spawn_blocking;
+
+use crate::member::core::Core;
+use crate::member::own_files::CHECK_INTERVAL;
+use crate::member::peer_bridge::PeerBridge;
+use crate::member::repair;
+
+/// Serves the tool's requests until the member restarts or stops.
+pub async fn serve_requests(core: &Core, dialer: &Dialer, bridge: &PeerBridge) {
+    let files = MemberFiles::real(MemberPaths::new(&core.config.data_dir, None));
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let to_read = files.clone();
+        let Ok(Some(request)) = spawn_blocking(move || RecoverRequest::read(&to_read)).await else { continue };
+        if request.order.is_some() && core.leader().is_none() {
+            return core.lifecycle.ask_for_restart();
+        }
+
+        let census = match request.order {
+            Some(_) => Veto::Quorum.into(),
+            None => take_census(core, dialer, bridge).await,
+        };
+        let to_write = files.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || request.reply(&to_write, census)).await {
+            return tracing::warn!(%error, "ignoring `kvorumutl recover` until the next start");
+        }
+    }
+}
+
+async fn take_census(core: &Core, dialer: &Dialer, bridge: &PeerBridge) -> Census {
+    let (cluster, survey) = repair::ask_others(core, dialer).await;
+    let urls = cluster.members.iter().flat_map(|member| &member.peer_urls).map(String::as_str);
+    let lists = questions::ask_for_evidence(dialer, urls, dialer.answer_time_max()).await;
+
+    let mut census = Census::take(&bridge.standing(), &cluster, &survey, &lists);
+    if core.leader().is_some() && core.linearize().await.is_ok() {
+        census.veto = Some(Veto::Quorum);
+    } else if core.config.cluster.force_new_cluster {
+        // A member with this flag never restarts itself.
+        census.veto.get_or_insert(Veto::ForceFlag);
+    }
+    census
+}
