@@ -208,6 +208,7 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
     let core = assemble(config, opened.replica, &opened.backend, authenticator);
     // A member that is new or was just restored has seen no election, so its term is at most the bootstrap term.
     let is_first_run = core.raft().consensus().term() <= BOOTSTRAP_TERM;
+    kvorum_replica::restore::keep_term_rising(core.raft().consensus_mut(), &core.reader, recovery::since_epoch());
     let repair_files = RepairFiles::of(config);
     core.metrics.last_repair_time_seconds.set(repair_files.last_began());
     core.backend.record_size(opened.backend.generation().sizes());

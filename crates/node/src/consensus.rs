@@ -161,6 +161,8 @@ pub struct Consensus {
     log_comparison: Option<log_comparison::LogComparison>,
     /// The term to which this member has last skipped since its start.
     skipped_to: Option<Term>,
+    /// This member leads no earlier term; see [`Self::lead_only_after`].
+    leading_term_min: Term,
     leaders_claim: stale_tail::LeadersClaim,
     failover: failover::Failover,
     /// This member campaigns because its leader's process has ended. Unlike `failover`, this outlasts a skip of terms.
@@ -244,6 +246,7 @@ impl Consensus {
             floor: VotingFloor::default(),
             log_comparison: None,
             skipped_to: None,
+            leading_term_min: Term(0),
             leaders_claim: stale_tail::LeadersClaim::default(),
             failover: failover::Failover::default(),
             succeeds_gone_leader: false,
@@ -434,6 +437,9 @@ impl Consensus {
             MessageType::MsgAppend => self.step_append(message),
             MessageType::MsgRequestPreVoteResponse => self.step_pre_vote_response(message),
             MessageType::MsgRequestVoteResponse if Mark::VoteInDoubt.is_on(&message) => self.campaign_after_skip(),
+            MessageType::MsgRequestVoteResponse if !message.reject && self.term() < self.leading_term_min => {
+                self.campaign_after_skip();
+            }
             MessageType::MsgRequestVoteResponse => self.step_vote_response(message),
             MessageType::MsgAppendResponse if answers_this_leader => self.step_append_response(message),
             MessageType::MsgHeartbeatResponse if answers_this_leader => {

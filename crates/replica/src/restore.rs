@@ -32,17 +32,20 @@
 //! member.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvorum_api::raftpb::ConfState;
-use kvorum_api::{HardState, LogIndex, Position};
+use kvorum_api::{HardState, LogIndex, Position, Term};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::snap::SnapError;
 use kvorum_disk::wal::{WalOpenError, WalSnapshot};
 use kvorum_disk::{DiskError, FileSystem, SnapDirectory, SnapshotFile, Wal, WalMetadata, WalOptions};
 use kvorum_node::bootstrap::{BOOTSTRAP_TERM, BootstrapMember, bootstrap_entries};
-use kvorum_node::conf_state;
+use kvorum_node::{Consensus, conf_state};
 use kvorum_store::keyspace::meta;
-use kvorum_store::{Backend, BackendError, Bucket, CommitBatch, Member, Membership, Operation, membership_v2_json};
+use kvorum_store::{
+    Backend, BackendError, Bucket, CommitBatch, Member, Membership, Operation, Reader, membership_v2_json,
+};
 
 /// The log of the new cluster could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +56,16 @@ pub enum WriteLogError {
     Disk(#[from] DiskError),
     #[error(transparent)]
     SnapshotFile(#[from] SnapError),
+}
+
+/// Keeps the term from falling across a restore that has raised the revision, whichever tool made it. Call it at a
+/// start. Such a restore is meant for clients that keep running, and Patroni rejects a lower term from a known cluster.
+///
+/// The old cluster's last term is unknown, but no cluster begins a term in every microsecond.
+pub fn keep_term_rising(consensus: &mut Consensus, store: &Reader, since_epoch: Duration) {
+    if consensus.last_position().term == BOOTSTRAP_TERM && store.is_revision_raised() {
+        consensus.lead_only_after(Term(since_epoch.as_micros() as u64));
+    }
 }
 
 /// The cluster that a restore founds.

@@ -96,6 +96,11 @@ impl Reader {
         self.shared.revision()
     }
 
+    /// Whether a restore has raised the revision, and nothing was written since.
+    pub fn is_revision_raised(&self) -> bool {
+        self.shared.index.read().empty_records.contains(&self.revision())
+    }
+
     /// The revision of the latest compaction; -1 if the store was never compacted.
     pub fn compact_revision(&self) -> i64 {
         self.shared.compact_revision()

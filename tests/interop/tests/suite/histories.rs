@@ -206,6 +206,37 @@ fn a_member_with_newer_data_stops_beside_a_majority_of_older_copies() {
     });
 }
 
+/// Patroni rejects a cluster whose id it knows, if the term has fallen.
+#[test]
+fn the_term_rises_with_each_restore_that_raises_the_revision() {
+    run(async {
+        let mut cluster = start(&[]).await;
+        let snapshot = save(&cluster.members[0], "snapshot");
+        let term = async |member: &Member| {
+            put(member, "key").await;
+            member.client().maintenance().status(pb::StatusRequest {}).await.expect("a status").into_inner().raft_term
+        };
+
+        for (founders, started) in [(3, 3), (3, 2), (1, 1), (3, 3)] {
+            let before = term(&cluster.members[0]).await;
+            stop_all(&mut cluster.members);
+            let named = initial_cluster(&cluster.members[..founders]);
+            for member in &cluster.members[..founders] {
+                restore_among(
+                    member,
+                    &named,
+                    &tools::kvorumutl(),
+                    &snapshot,
+                    &["--bump-revision=9", "--mark-compacted"],
+                );
+            }
+            start_all(&mut cluster.members[..started]);
+            let after = term(&cluster.members[0]).await;
+            assert!(after > before, "from {before} to {after} with {started} of {founders}");
+        }
+    });
+}
+
 #[test]
 fn only_members_that_were_restored_from_the_same_point_form_a_cluster_whichever_tool_did_it() {
     run(async {

@@ -90,11 +90,20 @@ impl Consensus {
         distance.is_some_and(|distance| distance < TERMS_AFTER_SKIP || round.skips >= SKIPS_IN_A_ROW_MAX)
     }
 
+    /// Makes this member skip beyond `term` before it leads. It skips only once it has got a vote, so that a member
+    /// that was restored alone deposes no leader.
+    pub fn lead_only_after(&mut self, term: Term) {
+        self.leading_term_min = term;
+        if self.is_single_voter() {
+            self.skip_terms();
+        }
+    }
+
     /// Continues in a term in which no member has voted, almost certainly.
     pub(super) fn skip_terms(&mut self) {
         let known = self.lost_votes().and_then(|votes| votes.new_term).unwrap_or_default();
         let skipped = SKIPPED_TERMS.start + self.random.below(SKIPPED_TERMS.end - SKIPPED_TERMS.start);
-        let term = Term(self.term().max(known).0 + skipped);
+        let term = Term(self.term().max(known).max(self.leading_term_min).0 + skipped);
         if let Some(LogComparison { lost_votes, round, .. }) = &mut self.log_comparison {
             round.skips += 1;
             lost_votes.new_term = Some(term);
