@@ -26,16 +26,7 @@ const CLIENT: &str = "client/README.md";
 const COPY: &str = "<!-- test: copy of ";
 
 /// The measured columns that the READMEs may show, each with the unit that follows its figures there.
-const UNITS: [(&str, &str); 7] = [
-    ("per second", " puts/s"),
-    ("p99 ms", " ms"),
-    ("CPU s/100k", " s"),
-    ("peak MB", " MB"),
-    ("resident MB", " MB"),
-    ("written kB/s", " kB/s"),
-    // The measured figures have their percent sign already.
-    ("of a core", ""),
-];
+const UNITS: [(&str, &str); 4] = [("per second", " puts/s"), ("p99 ms", " ms"), ("peak MB", " MB"), ("median s", " s")];
 
 /// Fails with the first difference.
 pub fn check(root: &Path) -> Result<(), String> {
@@ -88,17 +79,16 @@ fn read(root: &Path, name: &str) -> Result<String, String> {
     fs::read_to_string(root.join(name)).map_err(|error| format!("{name}: {error}"))
 }
 
-/// Fills the last two cells of each row with measurements: etcd's figure and Kvorum's. A comment in the row names the
-/// source, `<!-- CASE: COLUMN -->`, or `<!-- CASE 2: COLUMN -->` for the second row of a case.
+/// Fills the last three cells of each row: etcd's figure, Kvorum's, and the release that was measured. A comment before
+/// them names the source, `<!-- CASE: COLUMN -->`, or `<!-- CASE 2: COLUMN -->` for the second row of a case.
 fn with_headlines(readme: &str, measured: &str) -> Result<String, String> {
     let updated = |line: &str| {
-        let (source, _) = line.split_once("<!-- ")?.1.split_once(" -->")?;
-        let (etcd, kvorum) = headline(measured, source)?;
-        let labels = line.rsplitn(4, '|').nth(3)?;
-        Some(format!("{labels}| {etcd} | {kvorum} |\n"))
+        let (labels, _) = line.split_once(" -->")?;
+        let cells = headline(measured, labels.split_once("<!-- ")?.1)?;
+        Some(format!("{labels} --> | {cells} |\n"))
     };
     let line = |line: &str| {
-        let has_figure = UNITS.iter().any(|(_, unit)| !unit.is_empty() && line.ends_with(&format!("{unit} |\n")));
+        let has_figure = UNITS.iter().any(|(_, unit)| line.contains(&format!("{unit} |")));
         let is_speed_row = line.starts_with('|') && (line.contains("<!--") || has_figure);
         if !is_speed_row {
             return Ok(line.to_owned());
@@ -110,8 +100,8 @@ fn with_headlines(readme: &str, measured: &str) -> Result<String, String> {
     readme.split_inclusive('\n').map(line).collect()
 }
 
-/// The figures of etcd and Kvorum, with their unit, from a measured cell such as `75 → 16 (0.21x)`.
-fn headline(measured: &str, source: &str) -> Option<(String, String)> {
+/// The figures of etcd and Kvorum from a measured cell such as `75 → 16 (0.21x)`, and the release from its caption.
+fn headline(measured: &str, source: &str) -> Option<String> {
     let (row, column) = source.split_once(": ")?;
     let (case, number) = row.split_once(' ').unwrap_or((row, "1"));
     let (_, unit) = UNITS.iter().find(|(title, _)| *title == column)?;
@@ -123,7 +113,8 @@ fn headline(measured: &str, source: &str) -> Option<(String, String)> {
     let cell = measured[start..].lines().next()?.split('|').nth(position)?;
 
     let (etcd, kvorum) = cell.split('(').next()?.trim().split_once(" → ")?;
-    Some((format!("{etcd}{unit}"), format!("{kvorum}{unit}")))
+    let (release, _) = measured[start..].split_once("\n*Kvorum ")?.1.split_once(',')?;
+    Some(format!("{etcd}{unit} | {kvorum}{unit} | {release}"))
 }
 
 /// Compares two pages, given by path and text.
@@ -231,8 +222,9 @@ mod tests {
     #[test]
     fn headline_figures_must_be_measured_ones() {
         let measured = "| case | load | p99 ms | peak MB |\n| `put` | puts | 1 → 2 (2x) | 3 → 4 (1.3x) |\n\
-                        | case | load | peak MB |\n| `put` | more | 5 → 6 |\n";
-        let readme = "| a | one <!-- put: peak MB --> | 3 MB | 4 MB |\n| two <!-- put 2: peak MB --> | 5 MB | 6 MB |\n";
+                        *Kvorum 0.4, x*\n| case | load | peak MB |\n| `put` | more | 5 → 6 |\n*Kvorum 0.5, x*\n";
+        let readme = "| a | one <!-- put: peak MB --> | 3 MB | 4 MB | 0.4 |\n\
+                      | two <!-- put 2: peak MB --> | 5 MB | 6 MB | 0.5 |\n";
         assert_eq!(with_headlines(&readme.replace(['4', '5'], "9"), measured).as_deref(), Ok(readme));
         for source in ["range: p99 ms", "put 3: p99 ms", "put 0: p99 ms", "put 2: p99 ms", "put"] {
             assert!(with_headlines(&format!("| <!-- {source} --> | 1 ms | 2 ms |\n"), measured).is_err(), "{source}");
