@@ -118,6 +118,16 @@
 //!
 //! Every call has a `tracing` span `call` at level debug, with its gRPC path. Spans never contain keys, values,
 //! passwords or tokens. With the crate `tracing-opentelemetry`, the span becomes a client span named for the method.
+//!
+//! # Reading the source
+//!
+//! - `connection` and `transport` carry all calls. Only `connection` retries them.
+//! - `login` and `own_requests` keep the token. `budget` limits all that is sent because an answer is late.
+//! - `streaming` is the task that reopens the streams of `watcher` and `lease`. `watched_members` helps to notice a
+//!   member that answers but applies nothing.
+//! - `runtime` has the client's only thread, which times `lost()` while a runtime is blocked.
+//! - `recipes`, `naming`, `cache` and the helpers in `kv` are built on the public calls.
+//! - `simulation` tests these tasks against a scripted cluster, from seeds, with paused time.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]

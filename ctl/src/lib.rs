@@ -3,6 +3,9 @@
 //!
 //! [`command`] parses command lines and writes help, [`print`](mod@print) writes tables. [`ctl`] has the commands of
 //! `kvorumctl`, which asks a cluster, and [`utl`] those of `kvorumutl`, which works on the files of a stopped member.
+//!
+//! Several commands share `ctl/probe.rs`, which decides which members are healthy, and `ctl/long_call.rs`, which warns
+//! when a member reports no progress. `archive.rs` chooses a point of an archive for both tools.
 
 mod archive;
 pub mod command;

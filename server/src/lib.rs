@@ -10,6 +10,34 @@
 //! - `front`: connection threads, the gRPC services on them, and the plain HTTP pages.
 //!
 //! Nothing here decides what the cluster stores: `store` does. Input from outside must never cause a panic here.
+//!
+//! `Core` proposes requests, asks raft and owns the locks. Give code that needs none of these only the part that it
+//! uses, such as `Records`, `Lifecycle` or `Reader`.
+//!
+//! # Threads
+//!
+//! | thread | task | may wait for |
+//! |---|---|---|
+//! | `connections-N` | one for each core: connections, calls, watches | raft's lock |
+//! | reader pool of each | reads values that are not in memory from the backend | LMDB reads |
+//! | `raft` | raft's clock, deadlines, lease expiry; notes when the process was paused | raft's lock |
+//! | `log` | writes the log; applies fast entries | the disk |
+//! | `apply` | applies slow entries | the machine's lock |
+//! | `backend` | LMDB commits when `member/core/commit_schedule.rs` says so, snapshot files, purging, the audit file | the disk |
+//! | `peers` | all traffic with other members; applies fast entries | raft's lock, LMDB reads of an entry |
+//! | `archive` | with `--archive`: writes it as the leader, reads its end as a follower; further ones make the calls to a folder, and ask for its data at a first start. Nothing waits for it but a stop, for at most 12 s | the store, LMDB reads |
+//! | `log-output` | one for each output of the log; a program calls `log::flush` before it exits | the reader of the log |
+//! | `traces` | sends traces, if they are enabled | the collector |
+//! | `outlook` | each second, notes incidents and judges reserves | raft's lock |
+//! | `memory` | ten times a second, compares the budget with the memory of the process; drops cached values, and asks for compactions | the index's lock |
+//! | `outlook-files` | measures disks, memory and certificates; writes `member/incidents`. A stop does not wait for a measurement | the disk |
+//! | `history` | writes `member/history` when it has changed, five times a second. A start takes its commit index from there if the log has an older one | raft's lock, the disk |
+//! | `own-files` | twice a second, checks that log and database still have their paths, and pauses the member if not (`member/lost_files.rs`) | the log's lock, the disk |
+//! | `scrub` | twice a second, asks the backend whether it has met damage, and withdraws the member if so; scrubs the database (`member/damage.rs`) | the disk, a running commit |
+//! | `index` | build the index of a large store at a start and after a transfer; one for each further core, at most 7 | – |
+//! | `values` | loads the current values into memory after a start and after a transfer | LMDB reads |
+//! | `housekeeping` | publishes the member; its part in a repair; as the leader, cluster version and comparisons of data | – |
+//! | `compaction`, `auto-compaction`, `database-shrink`, `database-copy`, `snapshot-sender`, `snapshot-spool`, `snapshot-receiver`, `log-reader`, `passwords`, `signatures`, `nested-txn`, `profiler`, `symbols`, `log-files`, `name-lookup`, `retired-database`, `reception`, `removed`, `signals`, `systemd`, `greeting` | one job each; most exist only while it runs | the disk, or pauses |
 
 #![deny(missing_docs)]
 #![allow(rustdoc::private_intra_doc_links, reason = "hidden modules are documented for people who change them")]

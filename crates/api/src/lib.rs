@@ -4,6 +4,10 @@
 //! Messages and services are generated from `crates/api/proto` by `cargo xtask codegen`. The only logic here is gRPC's
 //! framing of messages ([`framing`]) and protobuf's of fields ([`fields`], [`nested`]). The feature `grpc` adds the
 //! generated tonic clients and servers.
+//!
+//! `error`, `methods` and `causes` are the tables of errors, methods and causes. `numbers` has the types for ids, terms
+//! and indexes that all crates of a member use; messages have plain numbers. `hidden_keys` removes keys from the
+//! reports in a support bundle.
 
 #![allow(clippy::all)]
 

@@ -15,6 +15,10 @@
 //! - In a *catch-up*, the leader archives changes from its database, because it lacks the entries in memory.
 //! - A *gap* lies between two timelines if a compaction removed revisions before they were archived.
 //! - The *small buckets* are all buckets of etcd's database except `key`: leases, users, members and so on.
+//!
+//! In reading order: `tail` keeps what the last entries wrote, `archiver` writes it, and `merge` and `prune` tidy up.
+//! `read` chooses a point, restores and verifies. `names`, `frame`, `headers` and `records` are the format, and
+//! `folder`, `cloud` and `memory` the object stores.
 
 pub mod objects;
 

@@ -2,6 +2,9 @@
 //! ([`kvorum_store::auth`]) and by [`matrix`].
 //!
 //! Passwords are never stored or logged, and tokens are never logged.
+//!
+//! `matrix` says what each method requires of its caller. `tokens` decides which simple tokens are valid, `jwt` signs
+//! and verifies JSON Web Tokens, and `passwords` hashes passwords.
 
 pub mod limits;
 pub mod matrix;

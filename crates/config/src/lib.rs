@@ -8,6 +8,10 @@
 //! `--certs-dir`, and the machine's address and memory if a default depends on them. Before it applies a setting with
 //! the name of an older etcd, it also checks that the machine permits the setting. If a path looks like a mistake, it
 //! checks whether the path exists.
+//!
+//! `variable_names` has the closed list of flags with an `ETCD_*` variable. `tentative` applies the settings that etcd
+//! ignores, unless they would stop the start. `memory` derives budgets from the machine and the control group, and
+//! `machine` checks what the process is permitted to do.
 
 mod archive;
 mod arguments;

@@ -7,6 +7,10 @@
 //! [`lease_extensions`] by how much they may outlive their TTL; [`request_ids`] generates request ids as etcd does;
 //! [`conf_state`] is raft's configuration, the voters and learners; [`restart`](mod@restart) recovers the state that a
 //! member starts from.
+//!
+//! In `consensus`, `fences` validates messages and `invariants` asserts Raft's rules. `replication` decides what a
+//! leader sends, and `failover` who replaces a leader whose process has ended. `history`, `log_comparison`,
+//! `stale_tail` and `rollback` guard against wrong disks; `docs/design.md` lists these departures from Raft.
 
 #![deny(clippy::disallowed_methods)]
 

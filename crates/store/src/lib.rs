@@ -7,6 +7,14 @@
 //! One [`Writer`] changes the state by applying log entries in order ([`Writer::apply`]); any number of [`Reader`]s
 //! read concurrently. Applied changes are committed to the backend later, in batches ([`Writer::take_commit`]); until
 //! then they live in an overlay that readers consult first.
+//!
+//! In reading order:
+//!
+//! - `check` validates a request before it is proposed, `apply` applies it, and `reply` encodes the response.
+//! - `kv` has the keys and their revisions. `lease`, `auth`, `member` and `alarm` have the rest of the state.
+//! - `keyspace` has one file for each kind of stored record.
+//! - `open` builds the index from a database, in jobs that its caller may give to threads.
+//! - `watch` is the registry of one group of watchers.
 
 #![deny(clippy::disallowed_methods)]
 

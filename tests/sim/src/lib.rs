@@ -11,6 +11,13 @@
 //! In reading order: [`options`] is what a seed decides;
 //! [`world`] runs a cluster and checks its progress; [`invariants`] hold at
 //! every moment; [`bug`] lists the bugs that tests plant to see that they are found.
+//!
+//! In `world`, `starts` runs the server's start machine on simulated files. `bad_disks` empties and damages those,
+//! `rollbacks` and `older_copies` roll them back, and `restores` starts members on disks of other histories. `archives`
+//! restores a destroyed cluster, and `recovery` checks what a recovery costs. `Machine` and `Running` are large structs
+//! because they are all that a simulated computer and its process own.
+//!
+//! The simulated backend has no checksums, so only tests on real files cover the detection of damage.
 
 #![deny(clippy::disallowed_methods)]
 
