@@ -3,6 +3,7 @@
 //! says how to mark blocks.
 
 mod compare;
+mod machines;
 mod page;
 mod shell;
 mod three_members;
@@ -26,11 +27,8 @@ const TRANSLATIONS: &str = "docs/zh";
 const ONLY: &str = "KVORUM_TEST_PAGE";
 
 /// These pages are about other machines.
-const NOT_TYPED: [(&str, &str); 3] = [
-    ("docs/kubernetes.md", "it needs Kubernetes"),
-    ("docs/packages.md", "it needs packages"),
-    ("docs/production.md", "it needs three machines"),
-];
+const NOT_TYPED: [(&str, &str); 2] =
+    [("docs/kubernetes.md", "it needs Kubernetes"), ("docs/packages.md", "it needs packages")];
 
 /// Pages that run at the same time. They mostly wait for disks and elections.
 const PAGES_AT_ONCE: usize = 6;
@@ -102,7 +100,7 @@ fn read_pages(root: &Path, folder: &Path, pages: &mut Vec<Page>, errors: &mut Ve
 
 /// The page as it is shown, and with three members if it asks for that.
 fn variants(path: &str, text: &str) -> Result<Vec<Page>, String> {
-    let mut pages = vec![Page { path: path.to_owned(), parts: page::read(text)?, variant: "" }];
+    let mut pages = vec![Page { path: path.to_owned(), parts: machines::read(path, text)?, variant: "" }];
     if text.contains(page::THREE_MEMBERS) {
         let parts = three_members::rewrite(&pages[0].parts)?;
         pages.push(Page { path: path.to_owned(), parts, variant: " with three members" });
@@ -170,6 +168,7 @@ const OWN: [&str; 3] = ["cargo", "etcd", "go"];
 fn programs(pages: &[Page]) -> Programs {
     let mut programs =
         vec![("kvorum", tools::kvorum()), ("kvorumctl", tools::kvorumctl()), ("kvorumutl", tools::kvorumutl())];
+    programs.extend([("ssh", tools::workspace_root().join(machines::SSH)), ("kvorum-service", tools::kvorum())]);
     let needs =
         |program: &str| pages.iter().flat_map(|page| &page.parts).any(|part| part.needs.as_deref() == Some(program));
     if needs("etcd")

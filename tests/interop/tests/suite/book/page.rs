@@ -14,18 +14,21 @@
 //! |---|---|
 //! | `file NAME` | the block is a file, which the next commands use |
 //! | `copy of PATH` | the block is a program that is built with the tests; `cargo xtask book` compares it with that file |
+//! | `script` | each command of the block must succeed; its output is not compared, and its variables are not kept |
 //! | `needs go` | skipped without this program |
 //! | `numbers vary` | the numbers that are shown are examples |
 //! | `soon` | the output appears after some seconds: until then, each command is repeated |
 //! | `not run, REASON` | nothing executes the block; the test prints the reason |
 //! | `setup COMMAND` | no block follows: runs a command that readers do not see, for example to cause a problem |
 //! | `also with three members` | no block follows: the page is typed a second time, on a cluster with three endpoints |
+//! | `after the setup of production.md` | no block follows: the page begins with the machines of that page running |
 //! | `Ctrl-C` or `Ctrl-C WORD` | no block follows: stops the last server, or the last one with this word in its command |
 
 /// Blocks in these languages explain something, and there is nothing to execute.
 const SHOWN_ONLY: [&str; 2] = ["", "text"];
 
 pub const THREE_MEMBERS: &str = "<!-- test: also with three members -->";
+pub const AFTER_SETUP: &str = "<!-- test: after the setup of production.md -->";
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Part {
@@ -69,6 +72,7 @@ struct Marks {
     tolerance: Tolerance,
     not_run: Option<String>,
     is_copy: bool,
+    is_script: bool,
 }
 
 /// Reads a page. The error names a line.
@@ -87,7 +91,7 @@ pub fn read(text: &str) -> Result<Vec<Part>, String> {
                 let tolerance = Tolerance::default();
                 let action = Action::Run { command: command.to_owned(), output: String::new(), tolerance };
                 parts.push(Part { line, needs: None, action });
-            } else if content != THREE_MEMBERS {
+            } else if ![THREE_MEMBERS, AFTER_SETUP].contains(&content) {
                 marks = read_marks(comment).map_err(|error| format!("line {line}: {error}"))?;
             }
             continue;
@@ -121,6 +125,7 @@ fn read_marks(comment: &str) -> Result<Marks, String> {
             Some(("file", name)) => marks.file = Some(name.to_owned()),
             Some(("needs", program)) => marks.needs = Some(program.to_owned()),
             Some(("numbers", "vary")) => marks.tolerance.numbers_vary = true,
+            None if mark == "script" => marks.is_script = true,
             None if mark == "soon" => marks.tolerance.is_repeated = true,
             _ => return Err(format!("unknown mark {mark:?}")),
         }
@@ -135,12 +140,16 @@ fn read_block(
     marks: Marks,
     parts: &mut Vec<Part>,
 ) -> Result<(), String> {
-    let Marks { needs, file, tolerance, not_run, is_copy } = marks;
+    let Marks { needs, file, tolerance, not_run, is_copy, is_script } = marks;
     let text = || block.iter().map(|(_, line)| format!("{line}\n")).collect::<String>();
     if let Some(reason) = not_run {
         parts.push(Part { line, needs, action: Action::NotRun { reason } });
     } else if let Some(file) = file {
         parts.push(Part { line, needs, action: Action::Write { file, text: text() } });
+    } else if is_script {
+        // The shell ignores `set -e` in a list with `||`, so the status is tested on a line of its own.
+        let command = format!("( set -eo pipefail\n{}) >.script 2>&1\n[[ $? == 0 ]] || ! cat .script", text());
+        parts.push(Part { line, needs, action: Action::Run { command, output: String::new(), tolerance } });
     } else if language == "console" {
         read_session(block, &needs, tolerance, parts)?;
     } else if !SHOWN_ONLY.contains(&language) && !is_copy {

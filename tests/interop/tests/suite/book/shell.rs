@@ -80,6 +80,7 @@ impl Shell {
             .envs(TIMEOUTS)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
+            .process_group(0)
             .spawn()
             .expect("bash is installed");
         let (status, statuses) = channel();
@@ -236,7 +237,8 @@ impl Drop for Shell {
             server.signal(Signal::KILL);
             server.process.wait().ok();
         }
-        self.bash.kill().ok();
+        // The group includes the services that `ssh.sh` has started.
+        kill_process_group(Pid::from_child(&self.bash), Signal::KILL).ok();
         self.bash.wait().ok();
     }
 }

@@ -1,0 +1,55 @@
+#!/usr/bin/env bash
+# Stands in for `ssh MACHINE COMMAND` in the pages of the book. A machine is a folder, and its service is a background
+# process with the variables of the packaged unit. The unit's user, sandbox and automatic restarts are not imitated.
+set -eu
+
+unit=$(dirname "$0")/../../../../../packaging/kvorum.service
+machine=$HOME/.machines/$1
+shift
+mkdir -p "$machine/etc/default" "$machine/var/lib/kvorum"
+cd "$machine"
+
+with_own_paths() {
+    sed -E "s,(/etc|/var/lib)/,$machine&,g"
+}
+
+run_service() {
+    set -a
+    eval "$({ sed -n 's/^Environment=//p' "$unit" && cat etc/default/kvorum; } | with_own_paths)"
+    kvorum-service &
+    echo $! >pid
+    wait
+    rm pid
+    rmdir running
+}
+
+start_service() {
+    mkdir running 2>/dev/null || return 0
+    run_service </dev/null >>log 2>&1 &
+    while [[ -d running && ! -s pid ]]; do sleep 0.05; done
+}
+
+stop_service() {
+    if [[ -s pid ]]; then kill "$(<pid)" || true; fi
+    while [[ -d running ]]; do sleep 0.05; done
+}
+
+systemctl() {
+    case "${*/--no-block/}" in
+    "start "*kvorum | "enable --now "*kvorum) start_service ;;
+    "stop kvorum" | "disable --now kvorum") stop_service ;;
+    "restart kvorum") stop_service && start_service ;;
+    *) echo "ssh.sh does not imitate: systemctl $*" >&2 && return 1 ;;
+    esac
+}
+
+# Installing the package restarts the service. The programs stay the same.
+apt-get() {
+    systemctl restart kvorum
+}
+
+chown() {
+    true
+}
+
+eval "$(with_own_paths <<<"$*")"
