@@ -5,6 +5,8 @@
 //!
 //! Nothing here opens a connection: peers are queried through [`Peers`]. Times are arguments, except for the deadlines
 //! of name lookups in [`addresses`] and `srv`.
+//!
+//! `lost_majority` decides whether a survivor may continue its cluster alone.
 
 pub mod addresses;
 pub mod bootstrap;

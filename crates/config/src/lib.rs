@@ -12,6 +12,8 @@
 //! `variable_names` has the closed list of flags with an `ETCD_*` variable. `tentative` applies the settings that etcd
 //! ignores, unless they would stop the start. `memory` derives budgets from the machine and the control group, and
 //! `machine` checks what the process is permitted to do.
+//!
+//! `bitnami` translates the settings of Bitnami's image, only inside our image.
 
 mod archive;
 mod arguments;

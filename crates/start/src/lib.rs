@@ -14,6 +14,7 @@
 //! - [`actions`] lists what the machine asks of its host, and what the host answers.
 //! - [`machine`] chooses the next action. The rules that it connects are in `kvorum_cluster`.
 //! - [`changes`] has all that a start writes before the member may run.
+//! - `recover_request` has the files through which `kvorumutl recover` talks to a member.
 
 #![deny(clippy::disallowed_methods)]
 

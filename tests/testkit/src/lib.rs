@@ -26,6 +26,8 @@
 //! typical times. [`frames`] builds HTTP/2 frames, [`usage`] tells what a process costs, [`reference`](mod@reference)
 //! compares generated pages. With the feature `traces`, `traces::Collector` takes the traces of members.
 //! [`builds`] keeps long builds out of the quick level of CI.
+//!
+//! `refused_call` lets one system call of a process fail.
 
 pub mod builds;
 pub mod certificates;
