@@ -1,4 +1,4 @@
-//! A deleted namespace comes back from the archive, under a running `kube-apiserver`.
+//! Keys come back from the archive or from a snapshot, under a running `kube-apiserver`.
 
 use kvorum_testkit::certificates::write;
 use kvorum_testkit::command;
@@ -73,6 +73,45 @@ async fn a_deleted_namespace_comes_back_from_the_archive() {
     assert_eq!(kubernetes.kubectl("scale -n shop deployment web --replicas=4"), "deployment.apps/web scaled\n");
     wait_for("the cache has the restored keys", || {
         kubernetes.try_kubectl(cached)?.find("\"replicas\":4").ok_or("the cache is behind".to_owned())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_api_server_follows_a_restore_that_raises_the_revision() {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
+    let Some(api_server) = tools::or_skip(tools::program("kube-apiserver")) else { return };
+    let Some(kubectl) = tools::or_skip(tools::program("kubectl")) else { return };
+    let mut member = Member::start(&tools::kvorum(), &[]).expect("the member starts");
+    let kubernetes = Kubernetes::start(api_server, kubectl, &member, &[]);
+    wait_for("the API server is ready", || kubernetes.try_kubectl("get --raw /readyz")).await;
+
+    let [snapshot, data] = ["snapshot", "data"].map(|name| member.folder().file(name));
+    kubernetes.kubectl("create namespace saved");
+    tools::run(command::kvorumctl().args(["--endpoints", member.url(), "snapshot", "save", &snapshot])).expect("saved");
+    kubernetes.kubectl("create namespace undone");
+
+    member.kill();
+    std::fs::remove_dir_all(&data).expect("it exists");
+    let mut restore = command::kvorumutl();
+    restore.args([
+        "snapshot",
+        "restore",
+        &snapshot,
+        "--data-dir",
+        &data,
+        "--bump-revision=1000000",
+        "--mark-compacted",
+    ]);
+    restore.args(["--initial-advertise-peer-urls", member.peer_url()]);
+    tools::run(restore.arg(format!("--initial-cluster=default={}", member.peer_url()))).expect("restored");
+    member.restart().expect("the restored member starts");
+
+    kubernetes.kubectl("create namespace later");
+    wait_for("the cache has the restored and the later keys", || {
+        let cached = kubernetes.try_kubectl("get --raw /api/v1/namespaces?resourceVersion=0")?;
+        let found = ["saved", "undone", "later"].map(|name| cached.contains(name));
+        if found == [true, false, true] { Ok(()) } else { Err(cached) }
     })
     .await;
 }
