@@ -12,6 +12,13 @@
 //!
 //! Each proposal names one of the two ids, and ids are never reused. So a repeated or late proposal changes nothing.
 //! The proposals are ordinary raft messages, which etcd accepts too, and which need no user's password.
+//!
+//! If the disk fails again between steps 2 and 4 and loses the note, the member cannot tell its own removal from an
+//! operator's. It exits, and must be added by hand. With a separate `--wal-dir`, a copy of one disk from before the
+//! last replacement looks like another member's, unless the other disk still has that replacement's old files.
+//!
+//! Members that run etcd report neither the size of their database nor who is connected to them. Among such peers only,
+//! an empty disk is not checked for room, and a second process with the old id goes unnoticed.
 
 #[cfg(test)]
 mod tests;

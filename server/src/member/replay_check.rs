@@ -7,6 +7,9 @@
 //!
 //! A member whose keys differ keeps running, and votes if it is a voter. Its log is sound, and the cluster may need its
 //! vote at any time: another voter may fail, and an operator may promote a learner.
+//!
+//! The comparison covers neither roles nor leases, and founders skip it. If the keys differ, either side may be wrong.
+//! A member that restarts as the only voter serves its keys without a comparison, and logs a warning.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

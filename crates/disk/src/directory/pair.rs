@@ -1,5 +1,12 @@
 //! Checks that a log belongs to a data directory and has lost no entries, with the help of the files `log-id` and
 //! `history`. A start and the tools call this once they know that the log's entries continue the database.
+//!
+//! Data without a `log-id` reveal less. If their database was restored but their log was not, the old log is refused
+//! only until the member has run on the restored database. Even that fails if the old log itself began with a restore,
+//! and either the data directory has no `member/wal` or only the database file was replaced.
+//!
+//! An interrupted write passes for lost entries in one case: its first sector is missing, and its value contains
+//! another cluster's write-ahead log.
 
 use kvorum_api::{LogIndex, MemberId};
 

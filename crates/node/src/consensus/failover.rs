@@ -12,6 +12,9 @@
 //! may be at fault, so that voter's support does not count.
 //!
 //! Raft's election timer keeps running, and takes over if this fails. Raft is safe with any timing of campaigns.
+//!
+//! A proxy that carries both directions of only the leader's traffic cannot be told from the leader's process, so its
+//! restart replaces the leader.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -29,6 +29,16 @@
 //! member's empty store. Instead, the blank member adopts the leader's history name, and rejects entries until it has
 //! received the leader's database. That needs a leader that names its history: under etcd, the blank member serves its
 //! empty store.
+//!
+//! # Limits
+//!
+//! Members learn of a confirmation within two heartbeats, and save it within 0.2 s, without a sync. So a very recent
+//! copy of a disk goes undetected. If all members lose power, they forget what the operating system had not written
+//! yet. With `--unsafe-no-fsync`, they forget the confirmations at every restart.
+//!
+//! One case is blamed on the wrong side. If all disks were rolled back, and one disk later returns its `member/history`
+//! from before that rollback, its member may stop and report that the leader lacks an entry. Its own database may then
+//! have an entry that was never committed, so the member must be replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 

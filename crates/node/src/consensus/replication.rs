@@ -7,6 +7,9 @@
 //!   up, the log keeps the entries that the follower needs.
 //! - A follower gets the database only if it needs entries that the log has dropped, and only one transfer runs at a
 //!   time. However a transfer ends, the leader then probes which entries the follower has.
+//!
+//! The log is not kept for a follower that went down while it was up to date. A new leader does not continue its
+//! predecessor's transfer of the database, but begins its own.
 
 use std::collections::VecDeque;
 

@@ -3,6 +3,9 @@
 //! The compaction waits as long as one of these readers makes progress. But a very slow reader could keep the database
 //! from shrinking until the quota is reached and writes are refused. So the wait also ends after a fixed time, or once
 //! the database has used half of the quota that was free when the wait began. The caller supplies the time.
+//!
+//! A watcher that does not read is given up sooner than a reply, because paused watchers are common, and their clients
+//! can read the keys again.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The limits of `kvorumctl console`. `docs/limits.md` lists them.
+//! The limits of `kvorumctl console`.
 
 use std::time::Duration;
 

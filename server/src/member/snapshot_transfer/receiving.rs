@@ -2,6 +2,10 @@
 //!
 //! A stream of records is imported as it arrives. A bbolt file can be read only when it is complete, so it is saved to
 //! disk first.
+//!
+//! The member frees its cached values, and builds the new index beside the old one. If the old index is larger than
+//! those values, the member frees it first, and reads wait until the new one is built. The installation waits for no
+//! reply: a reply fails if it needs revisions that the new database has compacted.
 
 use std::io::Read;
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use kvorum_config::memory;
 /// The size of the header of an LMDB page.
 const PAGE_HEADER_BYTES: u64 = 16;
 
-/// The most memory that the key index needs for one revision, not counting the key itself (`docs/design.md`).
+/// The most memory that the key index needs for one revision, not counting the key itself.
 const INDEX_ENTRY_BYTES: u64 = 208;
 
 /// The write-ahead log needs disk space for two segments: the current one and the next.
