@@ -14,7 +14,7 @@ groups:
           summary: Writes and consistent reads fail, because only {{ $value }} member(s) answer
           description: >-
             Start the missing members: their data is on their disks. If the disks are lost, do not delete anything on the
-            remaining members; a cluster can be re-created from one of them with --force-new-cluster, or from a snapshot.
+            remaining members; kvorumctl why names the one at which kvorumutl recover brings the cluster back.
 
       - alert: KvorumHasNoLeader
         expr: max by (job, namespace) (etcd_server_has_leader{job="kvorum"}) == 0

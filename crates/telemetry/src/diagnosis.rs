@@ -5,6 +5,9 @@
 //! the others find. [`suppression`] then drops those that are consequences, and [`overview`] adds the summary and what
 //! was checked.
 //!
+//! A summary may quote a member's error as evidence. Advice follows from the kind of that error and from the state of
+//! the cluster, which the member did not know.
+//!
 //! Advice that destroys something is given only if the reports establish that it is needed and safe, or, in
 //! [`recovery`], under a condition that the operator must check.
 
@@ -48,12 +51,12 @@ pub const SLOW_REQUESTS_MAX: u32 = 100;
 const SHOWN_MAX: usize = 5;
 const SHOWN_MICROSECONDS_MIN: u64 = 100_000;
 
-/// Findings of equal severity and cost keep this order.
+/// Findings of equal severity and cost keep this order, so the reasons for a missing leader precede `no-leader`.
 const RULES: &[fn(&Cluster) -> Vec<Finding>] = &[
     strangers::findings,
-    contacts::findings,
-    recovery::findings,
     differences::findings,
+    recovery::findings,
+    contacts::findings,
     roles::findings,
     disks::findings,
     space::findings,
@@ -119,7 +122,7 @@ pub fn examine(id: u64, mut request: ExamineRequest) -> ExamineResponse {
     let shown = cluster.slow_requests.iter().filter(|request| request.microseconds >= SHOWN_MICROSECONDS_MIN);
     ExamineResponse {
         header: None,
-        findings: suppression::reported(&cluster, found),
+        findings: suppression::reported(&cluster, found, request.lists_each_member),
         summary: overview::summary(&cluster),
         slow_requests: shown.take(SHOWN_MAX).cloned().collect(),
         checked: overview::checked(&cluster),

@@ -31,10 +31,6 @@ impl Subject {
     }
 }
 
-/// What several members may have in common, such as their authority: the kind of a reserve or incident, and which one
-/// it is.
-pub type Topic = (i32, String);
-
 #[derive(Debug)]
 pub struct Finding {
     pub cause: Cause,
@@ -44,8 +40,9 @@ pub struct Finding {
     pub cost: u64,
     /// The evidence shows that it is no consequence of another finding.
     pub is_independent: bool,
-    /// Findings with the same cause and topic are reported once.
-    pub topic: Option<Topic>,
+    /// What tells findings of one cause apart, besides their member and their figures: which certificate expires, or
+    /// with which error a member has stopped.
+    topic: String,
     summary: String,
     advice: String,
 }
@@ -54,7 +51,7 @@ impl Finding {
     /// The advice is the remedy in the [`catalog`].
     pub fn new(severity: Severity, cause: Cause, subject: Subject, summary: String) -> Self {
         let advice = catalog::entry(cause).remedy.to_owned();
-        Self { cause, subject, severity, cost: 0, is_independent: false, topic: None, summary, advice }
+        Self { cause, subject, severity, cost: 0, is_independent: false, topic: String::new(), summary, advice }
     }
 
     pub fn notice(cause: Cause, subject: Subject, summary: String) -> Self {
@@ -87,13 +84,20 @@ impl Finding {
     }
 
     #[must_use]
-    pub fn with_topic(self, topic: Option<Topic>) -> Self {
-        Self { topic, ..self }
+    pub fn with_topic(self, topic: impl Into<String>) -> Self {
+        Self { topic: topic.into(), ..self }
     }
 
     #[must_use]
     pub fn independent_if(self, is_independent: bool) -> Self {
         Self { is_independent, ..self }
+    }
+
+    /// Whether both say the same about two different members.
+    pub fn is_like(&self, other: &Self) -> bool {
+        matches!((&self.subject, &other.subject), (Subject::Member(one), Subject::Member(other)) if one != other)
+            && (self.cause, self.severity) == (other.cause, other.severity)
+            && (&self.topic, &self.advice) == (&other.topic, &other.advice)
     }
 
     /// `others` are the names of further members with the same finding.

@@ -38,7 +38,7 @@ pub async fn metrics(settings: &Settings, endpoint: &str, client: &Client) -> Re
         Ok(page) => return Ok(page),
         Err(reason) => reason,
     };
-    let request = ReportRequest { wants_metrics: true, of_leader: false }.encode_to_vec();
+    let request = ReportRequest { wants_metrics: true, ..ReportRequest::default() }.encode_to_vec();
     let answer = client.connection().forward(GrpcMethod::Report.path(), request.into()).await;
     let page = answer.ok().and_then(|bytes| ReportResponse::decode(bytes).ok()).map(|report| report.metrics);
     page.filter(|page| !page.is_empty()).ok_or_else(|| format!("{reason}; the port may serve only gRPC"))

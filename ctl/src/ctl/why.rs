@@ -119,16 +119,16 @@ impl Answer for ExamineResponse {
     }
 }
 
-/// `m2 follows m1 in term 4; reaches m1; cannot reach m3`
+/// `m2 follows m1; reaches m1; cannot reach m3`
 fn place(member: &MemberView, all: &[MemberView]) -> String {
     let name_of =
         |id: u64| all.iter().find(|other| other.member_id == id).map_or("an unknown member", |other| &other.name);
     let role = match member.leader {
         _ if member.has_no_diagnostics => "answers, but has no diagnostics".to_owned(),
         _ if !member.unavailable.is_empty() => "does not answer".to_owned(),
-        0 => format!("has no leader in term {}", member.term),
-        leader if leader == member.member_id => format!("leads in term {}", member.term),
-        leader => format!("follows {} in term {}", name_of(leader), member.term),
+        0 => "has no leader".to_owned(),
+        leader if leader == member.member_id => "leads".to_owned(),
+        leader => format!("follows {}", name_of(leader)),
     };
     let mut line = format!("{}{} {role}", member.name, if member.is_learner { " (learner)" } else { "" });
     for (words, works) in [("reaches", true), ("cannot reach", false)] {
@@ -139,6 +139,29 @@ fn place(member: &MemberView, all: &[MemberView]) -> String {
         }
     }
     line
+}
+
+/// Splits a text at the spaces outside of backquotes for which `is_break` accepts the text that follows. So a command
+/// stays on one line, from which it can be copied.
+fn split_between_commands(text: &str, mut is_break: impl FnMut(&str) -> bool) -> Vec<&str> {
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut is_in_command = false;
+    for (at, character) in text.char_indices() {
+        if character == '`' {
+            is_in_command = !is_in_command && text[at + 1..].contains('`');
+        } else if character == ' ' && !is_in_command && is_break(&text[at + 1..]) {
+            parts.push(&text[start..at]);
+            start = at + 1;
+        }
+    }
+    parts.push(&text[start..]);
+    parts
+}
+
+/// Splits [`Finding::advice`] before the number of each step.
+fn steps(advice: &str) -> Vec<&str> {
+    split_between_commands(advice, |rest| matches!(rest.as_bytes(), [b'(', b'1'..=b'9', b')', b' ', ..]))
 }
 
 /// How text is shown. Files and pipes get each paragraph on one line, without colours.
@@ -162,7 +185,9 @@ impl Layout {
         let word = if self.has_colours { format!("{colour}{word}\x1b[0m") } else { word.to_owned() };
         text.line(format!("{word} {}", printable(&finding.cause)));
         self.paragraph(text, &finding.summary, "  ", "  ");
-        self.paragraph(text, &finding.advice, "  → ", "    ");
+        for (index, step) in steps(&finding.advice).into_iter().enumerate() {
+            self.paragraph(text, step, if index == 0 { "  → " } else { "    " }, "    ");
+        }
         text.line("");
     }
 
@@ -178,7 +203,7 @@ impl Layout {
     fn paragraph(&self, text: &mut Text, words: &str, first_indent: &str, indent: &str) {
         let mut line = first_indent.to_owned();
         let mut is_empty = true;
-        for word in printable(words).split(' ') {
+        for word in split_between_commands(&printable(words), |_| true) {
             let length = line.chars().count() + 1 + word.chars().count();
             if !is_empty && self.columns.is_some_and(|columns| length > columns) {
                 text.line(&line);
@@ -211,6 +236,12 @@ mod tests {
         assert_eq!(shown(Some(10), "one two three four"), "* one two\n  three\n  four\n");
         assert_eq!(shown(Some(5), "incomprehensible words"), "* incomprehensible\n  words\n");
         assert_eq!(shown(None, "user \x1b]0;title\x07 or \u{202e}"), "* user \\x1b]0;title\\a or \\u202e\n");
+    }
+
+    #[test]
+    fn steps_get_their_own_lines_and_commands_stay_whole() {
+        assert_eq!(steps("If so: (1) Run `a (2) b`. (2) Go."), ["If so:", "(1) Run `a (2) b`.", "(2) Go."]);
+        assert_eq!(shown(Some(10), "run `one two three` a ` b c d"), "* run\n  `one two three`\n  a ` b c\n  d\n");
     }
 
     #[test]

@@ -39,7 +39,7 @@ async fn separate_restores_are_told_from_two_urls_of_one_member(server: &Path, t
     twin.client().put("owner", "twin").await;
     run(&[first.url(), twin.url()], &["why"]).check(11, &split);
     let foreign = run(&[first.url(), source.url()], &["why"]);
-    assert!(foreign.code >= 10 && foreign.output.matches("other-cluster").count() == 1, "{foreign:?}");
+    assert!(foreign.code == 11 && foreign.output.matches("other-cluster").count() == 1, "{foreign:?}");
 }
 
 #[tokio::test]

@@ -72,7 +72,7 @@ impl ArchiveTap {
         let (kind, reason) = match (status.is_leading, status.timeline, status.last_copy) {
             (true, Some(_), None) => (Kind::LeaderArchive, "its first full copy is not complete"),
             (true, ..) => (Kind::LeaderArchive, "the store is slow or hangs"),
-            (false, ..) => (Kind::FollowerArchive, "the leader does not write there"),
+            (false, ..) => (Kind::FollowerArchive, "no leader has written them there"),
         };
         let detail = status.failure.unwrap_or_else(|| reason.to_owned());
         Reserve { detail, margin: 0, ..reserve(kind, "--archive", status.lag.as_secs(), LAG_MAX.as_secs()) }

@@ -12,6 +12,7 @@ use kvorum_api::kvorumpb::{
     SlowRequestsResponse,
 };
 use kvorum_base::urls::Url;
+use kvorum_cluster::verdict::Answer;
 use kvorum_net::failure::{ConnectionFailure, FailureKind};
 use kvorum_peer::Dialer;
 use kvorum_peer::metrics::PeerMetrics;
@@ -192,6 +193,20 @@ impl NoAnswer {
             ..MemberActivity::default()
         }
     }
+}
+
+/// Why a member that has served is out of the cluster now, if its peer port says that it has no data.
+pub async fn ask_about_disk(dialer: &Dialer, member: &Member) -> Option<NoAnswer> {
+    // The disk of a member that has never run is rightly empty.
+    member.client_urls.first()?;
+    let urls = member.peer_urls.iter().map(String::as_str);
+    let answers = questions::ask_for_evidence(dialer, urls, ANSWER_TIME_MAX / 2).await;
+    let text = answers.values().find_map(|answer| match answer {
+        Answer::Empty | Answer::Joining => Some("its data directory is empty"),
+        Answer::Repairing => Some("it has no usable data"),
+        _ => None,
+    })?;
+    Some(NoAnswer::unreachable(FailureKind::NoData, text.to_owned()))
 }
 
 /// Sends a diagnostics request to all other members at once.

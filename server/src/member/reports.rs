@@ -289,6 +289,10 @@ async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberRepo
     let report = match diagnostics::ask(core, dialer, member, "Report", &ReportRequest::default()).await {
         Ok(ReportResponse { mut reports, .. }) => reports.pop().unwrap_or_default(),
         Err(NoAnswer::NoDiagnostics) => ask_older(core, dialer, member).await?,
+        // The peer port of a starting member fails all requests for diagnostics.
+        Err(reason) if reason.kind() == FailureKind::Broken => {
+            return Err(diagnostics::ask_about_disk(dialer, member).await.unwrap_or(reason));
+        }
         Err(reason) => return Err(reason),
     };
     let answered = MemberId(report.activity.as_ref().map_or(0, |activity| activity.member_id));

@@ -10,6 +10,7 @@ use kvorum_config::Config;
 use kvorum_peer::questions;
 use kvorum_telemetry::outlook::others::LAST_ERROR_CHARACTERS_MAX;
 
+use crate::start::error::StartError;
 use crate::start::{Running, blocking, ports};
 
 /// The timeout of each of the two requests to a member: for its member list, and with the error.
@@ -29,9 +30,18 @@ pub fn configured_others(config: &Config) -> Vec<Url> {
     members.into_iter().filter(|(name, _)| *name != config.name).flat_map(|(_, urls)| urls).collect()
 }
 
-/// Sends `error` to the members at the peer URLs `others`. A member that failed to start may not know its member id and
-/// cluster id, so it looks both up in each recipient's member list.
+/// Sends the error with which a member has stopped to the members at the peer URLs `others`.
 pub fn tell(config: &Config, others: &[Url], error: &str) {
+    send(config, others, error, false);
+}
+
+pub fn tell_failed_start(config: &Config, error: &StartError) {
+    send(config, &configured_others(config), &error.to_string(), error.is_repairable());
+}
+
+/// A member that failed to start may not know its member id and cluster id, so it looks both up in each recipient's
+/// member list.
+fn send(config: &Config, others: &[Url], error: &str, has_lost_data: bool) {
     let Some(dialer) = (!others.is_empty()).then(|| ports::dialer_without_files(config)).flatten() else { return };
     let own_urls: Vec<String> = config.listen.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
 
@@ -43,7 +53,7 @@ pub fn tell(config: &Config, others: &[Url], error: &str) {
         let own = by_url.or_else(|| named(&config.name)).or_else(|| named(""))?;
 
         let error = error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect();
-        let request = LastError { member_id: own.id.0, error, age_milliseconds: 0 };
+        let request = LastError { member_id: own.id.0, error, age_milliseconds: 0, has_lost_data };
         questions::diagnostics::<()>(&dialer, url, list.cluster_id, ("LastError", &request), REQUEST_TIME_MAX)
             .await
             .ok()

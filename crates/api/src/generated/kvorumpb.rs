@@ -576,10 +576,10 @@ pub struct Finding {
     /// What is wrong, with numbers.
     #[prost(string, tag = "3")]
     pub summary: ::prost::alloc::string::String,
-    /// What to do.
+    /// What to do. Commands stand between backquotes. Several steps are numbered as in `(1) Do this. (2) Do that.`
     #[prost(string, tag = "4")]
     pub advice: ::prost::alloc::string::String,
-    /// The member that it is about; 0 for the whole cluster.
+    /// The member that it is about, or the first of several that the summary names; 0 for the whole cluster.
     #[prost(uint64, tag = "5")]
     pub member_id: u64,
 }
@@ -600,6 +600,9 @@ pub struct ExamineRequest {
     /// The answer names no key or prefix. A member whose ReportResponse has no settings does not know this field.
     #[prost(bool, tag = "5")]
     pub hides_keys: bool,
+    /// Equal findings of several members are not merged, so each has its `member_id`.
+    #[prost(bool, tag = "6")]
+    pub lists_each_member: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SilentEndpoint {
@@ -690,6 +693,9 @@ pub struct ReportRequest {
     /// gives its own.
     #[prost(bool, tag = "2")]
     pub of_leader: bool,
+    /// Asks for the vitals of all members instead of a report. Only the period counts; the answer may be a second old.
+    #[prost(message, optional, tag = "3")]
+    pub vitals: ::core::option::Option<ActivityRequest>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportResponse {
@@ -703,6 +709,38 @@ pub struct ReportResponse {
     /// The page /metrics of the member that answers, if the request wants it.
     #[prost(string, tag = "4")]
     pub metrics: ::prost::alloc::string::String,
+    /// Of the members that answer and run 0.3 or later, if the request asks for them.
+    #[prost(message, repeated, tag = "5")]
+    pub vitals: ::prost::alloc::vec::Vec<MemberVitals>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberVitals {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// The complete intervals of the period, oldest first.
+    #[prost(message, repeated, tag = "2")]
+    pub intervals: ::prost::alloc::vec::Vec<Vitals>,
+}
+/// How a member did during an Interval. That message takes no further field, because programs construct it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Vitals {
+    /// Unix time of its end.
+    #[prost(int64, tag = "1")]
+    pub ended_milliseconds: i64,
+    #[prost(uint32, tag = "2")]
+    pub milliseconds: u32,
+    /// The time within which 99 % of the unary calls ended, other than those of this service; 0 if there were none. It is
+    /// up to an eighth too high, and estimated from samples if there were many calls.
+    #[prost(uint64, tag = "3")]
+    pub p99_microseconds: u64,
+    #[prost(uint64, tag = "4")]
+    pub failures: u64,
+    /// The average use of processors: 1000 is one whole processor.
+    #[prost(uint64, tag = "5")]
+    pub processor_thousandths: u64,
+    /// The highest resident memory of the process; 0 if neither this nor the use of processors was measured.
+    #[prost(uint64, tag = "6")]
+    pub resident_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberReport {
@@ -1049,6 +1087,9 @@ pub struct LastError {
     pub error: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub age_milliseconds: u64,
+    /// The member did not start, because its data are missing or damaged.
+    #[prost(bool, tag = "4")]
+    pub has_lost_data: bool,
 }
 /// Calls with the same error.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1214,6 +1255,8 @@ pub enum FailureKind {
     Broken = 10,
     /// The member is still opening its data, and has answered Report with the code OUT_OF_RANGE.
     Starting = 11,
+    /// The member does not vote, because its data directory is empty or it cannot use its files.
+    NoData = 12,
 }
 impl FailureKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1234,6 +1277,7 @@ impl FailureKind {
             Self::OtherMember => "OTHER_MEMBER",
             Self::Broken => "BROKEN",
             Self::Starting => "STARTING",
+            Self::NoData => "NO_DATA",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1251,6 +1295,7 @@ impl FailureKind {
             "OTHER_MEMBER" => Some(Self::OtherMember),
             "BROKEN" => Some(Self::Broken),
             "STARTING" => Some(Self::Starting),
+            "NO_DATA" => Some(Self::NoData),
             _ => None,
         }
     }

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::{self, AlarmType};
 use kvorum_api::kvorumpb::{
-    Condition, Contact, FailureKind, Interval, MemberActivity, MemberReport, SilentEndpoint, SlowRequest, Stage, Usage,
+    Condition, Contact, FailureKind, Interval, LastError, MemberActivity, MemberReport, SilentEndpoint, SlowRequest,
+    Stage, Usage,
 };
 use kvorum_base::ids::to_hex;
 
@@ -15,6 +16,9 @@ use super::connections::classify;
 use crate::findings::Subject;
 use crate::findings::words::{listed, plain};
 use crate::outlook::pauses::Paused;
+
+/// The connections of a member may end this long after it has sent its last error.
+const ENDING_MILLISECONDS: u64 = 3_000;
 
 pub struct Cluster {
     pub id: u64,
@@ -72,6 +76,10 @@ impl Member {
 
     pub fn is_down(&self) -> bool {
         self.failure.is_some()
+    }
+
+    pub fn waits_without_data(&self) -> bool {
+        self.failure == Some(FailureKind::NoData)
     }
 
     /// A member that was added publishes its name before it serves.
@@ -162,9 +170,10 @@ impl Cluster {
         for silent in &mut silent_endpoints {
             silent.set_kind(classify(silent.kind(), &silent.reason));
         }
-        // Such a member answers only at its client port.
+        // Only its client port tells what such a member does. If it has no data, that matters more.
         for starting in silent_endpoints.iter().filter(|silent| silent.kind() == FailureKind::Starting) {
-            for member in members.iter_mut().filter(|member| member.is_down() && member.is_at(&starting.endpoint)) {
+            let unexplained = members.iter_mut().filter(|member| member.is_down() && !member.waits_without_data());
+            for member in unexplained.filter(|member| member.is_at(&starting.endpoint)) {
                 member.failure = Some(FailureKind::Starting);
                 member.activity.unavailable.clone_from(&starting.reason);
             }
@@ -202,6 +211,30 @@ impl Cluster {
             && self.silent_endpoint(member).is_some_and(|silent| silent.kind() == FailureKind::Refused)
     }
 
+    /// Why a member that does not answer has stopped or did not start, unless it has been connected since it said so,
+    /// or is starting again.
+    pub fn last_error(&self, member: &Member) -> Option<&LastError> {
+        member.failure.filter(|kind| !matches!(kind, FailureKind::Starting | FailureKind::NoData))?;
+        let failing = self.contacts().filter(|(_, to, contact)| to.id == member.id && !contact.failure.is_empty());
+        let errors = failing.filter_map(|(from, _, contact)| {
+            let error = from.report.last_errors.iter().find(|error| error.member_id == member.id.0)?;
+            (error.age_milliseconds <= contact.failing_milliseconds.saturating_add(ENDING_MILLISECONDS))
+                .then_some(error)
+        });
+        errors.min_by_key(|error| error.age_milliseconds)
+    }
+
+    /// Whether a member has said that its data are missing or damaged. It cannot vote until it has data again.
+    pub fn has_lost_data(&self, member: &Member) -> bool {
+        member.waits_without_data() || self.last_error(member).is_some_and(|error| error.has_lost_data)
+    }
+
+    /// Whether so many voters have lost their data that all others together are no majority.
+    pub fn has_lost_majority(&self) -> bool {
+        let lost = self.voters().filter(|member| self.has_lost_data(member)).count();
+        lost > 0 && self.voters().count() - lost < self.majority()
+    }
+
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| !member.activity.is_learner)
     }
@@ -216,7 +249,10 @@ impl Cluster {
 
     /// Whether the members that do not answer could be working together.
     pub fn may_have_unseen_majority(&self) -> bool {
-        self.voters().filter(|member| member.is_down() && !self.has_ended(member)).count() >= self.majority()
+        let is_out = |member: &Member| {
+            self.has_ended(member) || self.has_lost_data(member) || member.failure == Some(FailureKind::Starting)
+        };
+        self.voters().filter(|member| member.is_down() && !is_out(member)).count() >= self.majority()
     }
 
     /// The leader of the newest term. `None` if no member knows one, if it has stepped down, or if it reaches no

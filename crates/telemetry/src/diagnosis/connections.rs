@@ -34,12 +34,16 @@ pub enum Target {
     Missing,
 }
 
-/// Each remedy once.
-pub fn remedies(kinds: impl Iterator<Item = FailureKind>, target: Target) -> String {
-    let mut remedies: Vec<&str> = kinds.map(|kind| remedy(kind, target)).collect();
-    remedies.sort_unstable();
-    remedies.dedup();
-    remedies.join(" ")
+/// Of several failures, the one with the lowest rank gets the advice: a definite fault precedes mere silence, and
+/// members that wait come last, because they may wait for the others.
+pub fn rank(kind: FailureKind) -> u8 {
+    match kind {
+        FailureKind::Tls | FailureKind::Protocol | FailureKind::OtherCluster | FailureKind::OtherMember => 0,
+        FailureKind::Lookup | FailureKind::Refused => 1,
+        FailureKind::Starting => 3,
+        FailureKind::NoData => 4,
+        _ => 2,
+    }
 }
 
 pub fn remedy(kind: FailureKind, target: Target) -> &'static str {
@@ -56,6 +60,10 @@ pub fn remedy(kind: FailureKind, target: Target) -> &'static str {
              --initial-cluster-state=existing."
         }
         (FailureKind::Starting, _) => "Wait for the member that is starting: a restart would begin that again.",
+        (FailureKind::NoData, _) => {
+            "If its volume is only not mounted, or its --data-dir is wrong, correct that. Otherwise a member with \
+             --auto-repair gets the data from the others, once they have a leader."
+        }
         (FailureKind::OtherMember, _) => {
             "The peer URL leads to the wrong member. If it has a host name, check what the name resolves to on the \
              machine that cannot connect (`getent hosts NAME`): /etc/hosts or a DNS record may be stale. Otherwise \

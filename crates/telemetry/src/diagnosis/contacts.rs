@@ -11,10 +11,10 @@ use kvorum_api::kvorumpb::{Contact, FailureKind, LastError, SilentEndpoint};
 use kvorum_base::ids::to_hex;
 use kvorum_base::units::time;
 
-use super::addresses;
 use super::cluster::{Cluster, Member, names};
-use super::connections::{Target, remedies, remedy};
-use crate::findings::words::{lasted, listed, plain, sentences};
+use super::connections::{Target, rank, remedy};
+use super::{addresses, recovery};
+use crate::findings::words::{excerpt, lasted, listed, plain, sentences, steps};
 use crate::findings::{Cause, Finding, Subject, warning_if};
 
 /// Members find each other again within this time after a start, or after a connection has ended.
@@ -27,8 +27,10 @@ const ELECTION_MILLISECONDS: u64 = 1_000;
 /// A restart ends each connection once.
 const DISCONNECTIONS_MIN: u32 = 3;
 
-/// The connections of a member may end this long after it has sent its last error.
-const ENDING_MILLISECONDS: u64 = 3_000;
+/// A finding quotes the errors of at most this many connections, and so many words of them in total, whatever the size
+/// of the cluster. Other quotations get a share or a multiple of these words.
+const QUOTED_ERRORS_MAX: usize = 3;
+const QUOTED_WORDS_MAX: usize = 60;
 
 /// One direction between two members that both run.
 #[derive(Clone, Copy)]
@@ -100,28 +102,32 @@ fn broken_links(cluster: &Cluster) -> Vec<BrokenLink<'_>> {
 /// `m1 cannot reach m3 (reason); m3 cannot reach m1 and m2 (reason)`
 fn describe(links: &[BrokenLink]) -> String {
     let clause = |alike: &[BrokenLink]| {
-        format!("{} cannot reach {} ({})", alike[0].from.name, names(alike.iter().map(|link| link.to)), alike[0].error)
+        let error = excerpt(alike[0].error, QUOTED_WORDS_MAX / QUOTED_ERRORS_MAX);
+        format!("{} cannot reach {} ({error})", alike[0].from.name, names(alike.iter().map(|link| link.to)))
     };
-    let groups = links.chunk_by(|one, other| one.from.id == other.from.id && one.error == other.error);
-    groups.map(clause).collect::<Vec<_>>().join("; ")
+    let mut groups = links.chunk_by(|one, other| one.from.id == other.from.id && one.kind == other.kind);
+    let mut clauses: Vec<String> = groups.by_ref().take(QUOTED_ERRORS_MAX).map(clause).collect();
+
+    let further = names(groups.map(|alike| alike[0].from));
+    clauses.extend((!further.is_empty()).then(|| format!("further connections of {further} fail too")));
+    clauses.join("; ")
 }
 
-fn link_remedies(links: &[BrokenLink]) -> String {
-    let may_be_misled = |link: &&BrokenLink| link.kind != FailureKind::Tls;
-    let mut advice: Vec<String> =
-        links.iter().filter(may_be_misled).map(|link| addresses::resolution(link.from, link.to)).collect();
-    advice.push(remedies(links.iter().map(|link| link.kind), Target::Running));
-    sentences(&Vec::from_iter(advice.iter().map(String::as_str)))
+fn link_remedy(links: &[BrokenLink]) -> String {
+    let Some(link) = links.iter().min_by_key(|link| rank(link.kind)) else { return String::new() };
+    let may_be_misled = link.kind != FailureKind::Tls;
+    let resolution = if may_be_misled { addresses::resolution(link.from, link.to) } else { String::new() };
+    sentences(&[&resolution, remedy(link.kind, Target::Running)])
 }
 
-/// Advice about members that nobody reaches, and that listen at another address than the member list has.
-fn listener_hints(links: &[BrokenLink]) -> String {
+/// Advice about a member that nobody reaches, and that listens at another address than the member list has.
+fn listener_hint(links: &[BrokenLink]) -> String {
     let is_unresolved = |to: &Member| links.iter().any(|link| link.to.id == to.id && link.kind == FailureKind::Lookup);
     let mut unreached: Vec<&Member> = links.iter().filter(|link| link.is_unanimous).map(|link| link.to).collect();
     unreached.sort_by_key(|member| member.id);
     unreached.dedup_by_key(|member| member.id);
     unreached.retain(|member| !is_unresolved(member));
-    unreached.into_iter().filter_map(addresses::listens_elsewhere).collect::<Vec<_>>().join(" ")
+    unreached.into_iter().find_map(addresses::listens_elsewhere).unwrap_or_default()
 }
 
 fn no_leader(cluster: &Cluster, broken: &[BrokenLink]) -> Finding {
@@ -136,21 +142,37 @@ fn no_leader(cluster: &Cluster, broken: &[BrokenLink]) -> Finding {
     let down: Vec<&Member> = cluster.voters().filter(|member| member.is_down()).collect();
     let (summary, advice) =
         if cluster.has_majority() { no_election(cluster, &down, broken) } else { no_majority(cluster, &down) };
-    Finding::critical(Cause::NoLeader, Subject::Cluster, summary)
-        .with_advice(sentences(&[&listener_hints(broken), &advice]))
+    Finding::critical(Cause::NoLeader, Subject::Cluster, summary).with_advice(advice)
 }
 
-/// `m2: reason; m3: reason`
+/// `m2: reason, likewise m3; m4: reason`
 fn reasons(down: &[&Member]) -> String {
-    let reason = |member: &&Member| {
-        let added = if member.has_never_started() { "it was added, but has not started yet: " } else { "" };
-        format!("{}: {added}{}", member.name, member.activity.unavailable)
+    let state = |member: &&Member| (member.failure, member.has_never_started());
+    let mut down = down.to_vec();
+    down.sort_by_key(state);
+    let groups: Vec<&[&Member]> = down.chunk_by(|one, other| state(one) == state(other)).collect();
+
+    let reason = |alike: &&[&Member]| {
+        let added = if alike[0].has_never_started() { "it was added, but has not started yet: " } else { "" };
+        let error = excerpt(&alike[0].activity.unavailable, (QUOTED_WORDS_MAX / 2).div_ceil(groups.len()));
+        let others = names(alike[1..].iter().copied());
+        let others = if others.is_empty() { others } else { format!(", likewise {others}") };
+        format!("{}: {added}{error}{others}", alike[0].name)
     };
-    down.iter().map(reason).collect::<Vec<_>>().join("; ")
+    groups.iter().map(reason).collect::<Vec<_>>().join("; ")
 }
 
-fn member_remedies(down: &[&Member]) -> String {
-    remedies(down.iter().filter_map(|member| member.failure), Target::Missing)
+/// The one remedy with which to begin. It names its members if the other missing members need another.
+fn member_remedy(cluster: &Cluster, down: &[&Member]) -> String {
+    let kind_of =
+        |member: &Member| if cluster.has_lost_data(member) { Some(FailureKind::NoData) } else { member.failure };
+    let Some(kind) = down.iter().filter_map(|member| kind_of(member)).min_by_key(|kind| rank(*kind)) else {
+        return String::new();
+    };
+
+    let first: Vec<&Member> = down.iter().copied().filter(|member| kind_of(member) == Some(kind)).collect();
+    let whom = if first.len() < down.len() { format!("Begin with {}.", names(first)) } else { String::new() };
+    sentences(&[&whom, remedy(kind, Target::Missing)])
 }
 
 /// The summary and the advice.
@@ -163,41 +185,38 @@ fn no_majority(cluster: &Cluster, down: &[&Member]) -> (String, String) {
         reasons(down)
     );
     let is_awaited = |member: &&Member| member.has_never_started() && member.failure != Some(FailureKind::OtherCluster);
-    let remedies = if down.iter().all(is_awaited) {
+    let remedy = if cluster.has_lost_majority() {
+        recovery::SEE_STEPS.to_owned()
+    } else if down.iter().all(is_awaited) {
         "A member was added and has not started yet. Start it at exactly that peer URL, with \
          --initial-cluster-state=existing; the list of members can be corrected only after that."
             .to_owned()
     } else {
-        member_remedies(down)
+        format!("{} The cluster continues as soon as a majority is connected.", member_remedy(cluster, down))
     };
     if !cluster.may_have_unseen_majority() {
-        let advice = format!("{remedies} The cluster continues by itself as soon as a majority is connected.");
-        return (format!("There is no leader, so nothing can be written: {counts}."), advice);
+        return (format!("There is no leader, so nothing can be written: {counts}."), remedy);
     }
+
     let answering = names(cluster.answering());
     let others = names(down.iter().copied());
     let summary = format!(
         "There is no leader for {answering}: {counts}. {answering} cannot know what {others} do: they may be down, or \
          may have a leader and take writes."
     );
-    (summary, sentences(&[&ask_the_others(cluster, down), &remedies]))
-}
 
-/// How to hear the members that do not answer. Endpoints that the caller has tried are not asked for again.
-fn ask_the_others(cluster: &Cluster, down: &[&Member]) -> String {
-    let was_given = |member: &&Member| cluster.silent_endpoint(member).is_some_and(|silent| !silent.is_advertised);
-    let (tried, untried): (Vec<&Member>, Vec<&Member>) = down.iter().copied().partition(was_given);
-    let mut advice = Vec::new();
-    if !untried.is_empty() {
-        advice
-            .push(format!("Ask {} before you change anything: give `kvorumctl why` their endpoints.", names(untried)));
-    }
-    for member in tried {
-        let silent = cluster.silent_endpoint(member).expect("it was given");
-        let reason = silent.reason.trim_end_matches(['.', '?']);
-        advice.push(format!("`why` could not ask {} at {} either: {reason}.", member.name, plain(&silent.endpoint)));
-    }
-    advice.join(" ")
+    // Endpoints that the caller has tried are not asked for again.
+    let given = |member: &Member| cluster.silent_endpoint(member).filter(|silent| !silent.is_advertised);
+    let tried = down.iter().find_map(|member| {
+        let SilentEndpoint { endpoint, reason, .. } = given(member)?;
+        let reason = excerpt(reason.trim_end_matches(['.', '?']), QUOTED_WORDS_MAX / QUOTED_ERRORS_MAX);
+        Some(format!("`why` could not ask {} at {} either: {reason}.", member.name, plain(endpoint)))
+    });
+    let question = match names(down.iter().copied().filter(|member| given(member).is_none())) {
+        none if none.is_empty() => none,
+        untried => format!("Ask {untried} before you change anything: give `kvorumctl why` their endpoints."),
+    };
+    (sentences(&[&summary, &tried.unwrap_or_default()]), steps(&[&question, &remedy]))
 }
 
 /// The summary and the advice.
@@ -207,14 +226,14 @@ fn no_election(cluster: &Cluster, down: &[&Member], broken: &[BrokenLink]) -> (S
     let voters = cluster.voters().count();
     let older = names(cluster.voters().filter(|member| member.activity.has_no_diagnostics));
     let doubt = if older.is_empty() { older } else { format!(" (whether {older} have one cannot be asked)") };
-    let missing = if down.is_empty() { String::new() } else { format!(" (not {})", reasons(down)) };
+    let missing = if down.is_empty() { String::new() } else { format!(" (not {})", names(down.iter().copied())) };
     let state = format!(
         "There is no leader{doubt}, although {} of {voters} voting members answer{missing}",
         voters - down.len()
     );
     match broken {
-        [] => (format!("{state}."), sentences(&[WAIT, &member_remedies(down)])),
-        _ => (format!("{state}: {}.", describe(broken)), link_remedies(broken)),
+        [] => (format!("{state}."), steps(&[WAIT, &member_remedy(cluster, down)])),
+        _ => (format!("{state}: {}.", describe(broken)), sentences(&[&listener_hint(broken), &link_remedy(broken)])),
     }
 }
 
@@ -231,7 +250,7 @@ fn tolerance(cluster: &Cluster) -> String {
 fn unreachable(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let kind = member.failure?;
     let Member { name, activity, .. } = member;
-    let reason = &activity.unavailable;
+    let reason = excerpt(&activity.unavailable, QUOTED_WORDS_MAX);
     let effect =
         if activity.is_learner { "it is a learner, so writes do not need it".to_owned() } else { tolerance(cluster) };
     if member.has_never_started() {
@@ -239,8 +258,11 @@ fn unreachable(cluster: &Cluster, member: &Member) -> Option<Finding> {
     }
     let client_port = cluster.silent_endpoint(member);
     let runs = client_port.is_some_and(|silent| silent.is_connected);
+    let progress = client_port.filter(|silent| silent.kind() == FailureKind::Starting);
+    let progress = progress.map(|silent| format!(" It says: {}.", excerpt(&silent.reason, QUOTED_WORDS_MAX)));
     let evidence = match client_port.map(SilentEndpoint::kind) {
         _ if kind == FailureKind::Starting => "",
+        _ if kind == FailureKind::NoData => progress.as_deref().unwrap_or_default(),
         _ if runs => " It runs: its client port accepts connections.",
         Some(FailureKind::Silent) if kind == FailureKind::TimedOut => {
             " Its client port accepts connections, so its machine is up: the process is probably paused, or hangs."
@@ -255,15 +277,16 @@ fn unreachable(cluster: &Cluster, member: &Member) -> Option<Finding> {
         }
         _ => String::new(),
     };
-    let advice = if !runs && kind == FailureKind::Refused && last_error(cluster, member).is_some() {
+    let advice = if !runs && kind == FailureKind::Refused && cluster.last_error(member).is_some() {
         "The finding failed-member has the error with which it stopped. Fix that, then start it again."
     } else {
         remedy(kind, Target::Missing)
     };
     let summary = format!("{name} does not answer ({reason}); {effect}.{evidence}{flapping}");
     let resolution = cluster.answering().map(|from| addresses::resolution(from, member)).find(|text| !text.is_empty());
-    let advice = sentences(&[advice, &resolution.unwrap_or_default()]);
-    Some(Finding::warning(Cause::UnreachableMember, member.subject(), summary).with_advice(advice))
+    let summary = sentences(&[&summary, &resolution.unwrap_or_default()]);
+    let finding = Finding::warning(Cause::UnreachableMember, member.subject(), summary);
+    Some(finding.with_advice(advice).with_topic(effect + evidence))
 }
 
 fn never_started(member: &Member, effect: &str) -> Finding {
@@ -290,23 +313,24 @@ fn never_started(member: &Member, effect: &str) -> Finding {
         .with_advice(advice)
 }
 
-/// Why a member that does not answer has stopped or did not start, unless it has been connected since it said so.
-fn last_error<'a>(cluster: &'a Cluster, member: &Member) -> Option<&'a LastError> {
-    let failing = cluster.contacts().filter(|(_, to, contact)| to.id == member.id && !contact.failure.is_empty());
-    let errors = failing.filter_map(|(from, _, contact)| {
-        let error = from.report.last_errors.iter().find(|error| error.member_id == member.id.0)?;
-        (error.age_milliseconds <= contact.failing_milliseconds.saturating_add(ENDING_MILLISECONDS)).then_some(error)
-    });
-    errors.min_by_key(|error| error.age_milliseconds).filter(|_| member.is_down())
-}
-
-/// The error is the member's own, and may name a remedy whose precondition only that member can establish.
+/// The error is the member's own, and may name a remedy whose precondition only that member can establish. The remedy
+/// in an error about lost data needs a leader, so without one that error is not quoted.
 fn failed_member(cluster: &Cluster, member: &Member) -> Option<Finding> {
-    let LastError { error, age_milliseconds, .. } = last_error(cluster, member)?;
-    let age = lasted(*age_milliseconds);
-    let summary = format!("{} ended {age} ago with this error: {}.", member.name, error.trim_end_matches('.'));
+    let LastError { error, age_milliseconds, has_lost_data, .. } = cluster.last_error(member)?;
+    let reason = if *has_lost_data && cluster.leader().is_none() {
+        "because its data are missing or damaged".to_owned()
+    } else {
+        format!("with this error: {}", excerpt(error.trim_end_matches('.'), 2 * QUOTED_WORDS_MAX))
+    };
+    let summary = format!("{} ended {} ago {reason}.", member.name, lasted(*age_milliseconds));
+
     // The cost puts it before the finding that the member does not answer.
-    Some(Finding::warning(Cause::FailedMember, member.subject(), summary).with_cost(1))
+    let finding = Finding::warning(Cause::FailedMember, member.subject(), summary).with_cost(1).with_topic(reason);
+    Some(match has_lost_data {
+        true if cluster.has_lost_majority() => finding.with_advice(recovery::SEE_STEPS),
+        true => finding.with_advice(remedy(FailureKind::NoData, Target::Missing)),
+        false => finding,
+    })
 }
 
 /// In how many directions a member and the leader do not reach each other.
@@ -344,12 +368,12 @@ fn without_leader(cluster: &Cluster, member: &Member, leader: MemberId, broken: 
         if links.is_empty() { String::new() } else { format!(" {}.", describe(&links)) }
     );
     let remedies =
-        if links.is_empty() { remedy(FailureKind::Broken, Target::Missing).to_owned() } else { link_remedies(&links) };
-    let outlook = format!("{name} catches up by itself once it is connected; until then, use the other members.");
+        if links.is_empty() { remedy(FailureKind::Broken, Target::Missing).to_owned() } else { link_remedy(&links) };
+    let outlook = "A member catches up by itself once it is connected; until then, use the other members.";
     Finding::warning(Cause::MemberWithoutLeader, member.subject(), summary).with_advice(sentences(&[
-        &listener_hints(&links),
+        &listener_hint(&links),
         &remedies,
-        &outlook,
+        outlook,
     ]))
 }
 
@@ -372,7 +396,7 @@ fn broken_link(broken: &[BrokenLink]) -> Option<Finding> {
         "{}. There is a leader, but requests or the next election may need these connections.",
         describe(broken)
     );
-    let advice = sentences(&[&listener_hints(broken), &scope, &link_remedies(broken)]);
+    let advice = sentences(&[&listener_hint(broken), &scope, &link_remedy(broken)]);
     Some(Finding::warning(Cause::BrokenLink, common_subject(&pairs), summary).with_advice(advice))
 }
 

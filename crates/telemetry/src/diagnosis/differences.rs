@@ -35,18 +35,23 @@ fn corrupt(cluster: &Cluster, suspect: Option<MemberId>, suspects: usize) -> Fin
     Finding::critical(Cause::Corrupt, suspect.map_or(Subject::Cluster, Subject::Member), summary).with_advice(advice)
 }
 
-/// Members that were forced apart are not each other's any longer, and have findings of their own.
+/// Includes the members at the caller's endpoints that a recovery has left out of the member list.
 fn different_histories(cluster: &Cluster) -> Option<Finding> {
-    let named: Vec<&Member> = cluster.answering().filter(|member| member.report.history_name != 0).collect();
-    let first = named.first()?;
-    let are_apart = named.iter().any(|member| member.report.members.len() != first.report.members.len());
-    if are_apart || named.iter().all(|member| member.report.history_name == first.report.history_name) {
-        return None;
-    }
+    let is_named = |member: &&Member| member.report.cluster_id == cluster.id && member.report.history_name != 0;
+    // A member that joins has neither the whole member list nor the cluster's history yet.
+    let is_joining =
+        |member: &&Member| member.report.is_not_serving && member.report.members.len() < cluster.members.len();
+    let named: Vec<&Member> = cluster
+        .answering()
+        .chain(&cluster.strangers)
+        .filter(|member| is_named(member) && !is_joining(member))
+        .collect();
+    named.windows(2).find(|pair| pair[0].report.history_name != pair[1].report.history_name)?;
+
     let described = |member: &&Member| format!("{} has {}", member.name, HistoryName(member.report.history_name));
     let summary = format!(
-        "The members' data are of different histories, so they ignore each other: {}. They were not all restored, or \
-         not from the same point.",
+        "The members' data are of different histories, so they ignore each other: {}. They were not all restored or \
+         recovered, or not from the same point.",
         listed(&named.iter().map(described).collect::<Vec<_>>())
     );
     let advice = "Keep a copy of each data directory. A majority with the history that you want is enough: start its \

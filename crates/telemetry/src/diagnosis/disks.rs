@@ -54,7 +54,7 @@ fn stall(cluster: &Cluster, member: &Member) -> Option<Finding> {
         Stall::ReplicationStalled | Stall::NotStalled => return None,
     };
     let summary = format!("The disk of {name} has been stalled for several seconds: {what}.");
-    Some(Finding::new(severity, Cause::StalledDisk, member.subject(), summary))
+    Some(Finding::new(severity, Cause::StalledDisk, member.subject(), summary).with_topic(what))
 }
 
 fn lost_files(member: &Member) -> Option<Finding> {

@@ -139,6 +139,7 @@ impl<'a> Failed<'a> {
             if is_over { "These failures have stopped. If they return, ask again while they last." } else { advice };
         Finding::new(warning_if(is_serious && !is_expected && !is_over), Cause::FailingRequests, subject, summary)
             .with_advice(advice)
+            .with_topic(error)
     }
 }
 

@@ -93,6 +93,7 @@ fn long_tasks(member: &Member) -> impl Iterator<Item = Finding> {
     member.report.tasks.iter().filter(is_long).map(|task| {
         let summary = format!("{} has been {}.", member.name, progress::describe(task));
         Finding::new(warning_if(progress::is_stuck(task)), Cause::LongTask, member.subject(), summary)
+            .with_topic(task.kind().as_str_name())
     })
 }
 

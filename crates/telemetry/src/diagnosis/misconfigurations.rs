@@ -13,5 +13,5 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
 fn finding(member: &Member, Misconfiguration { problem, remedy }: &Misconfiguration) -> Finding {
     Finding::warning(Cause::Misconfiguration, Subject::Member(member.id), format!("On {}, {problem}.", member.name))
         .with_advice(format!("To correct it, {remedy}. The member reads its settings when it starts."))
-        .with_topic(Some((0, problem.clone())))
+        .with_topic(problem)
 }

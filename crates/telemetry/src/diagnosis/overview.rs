@@ -76,6 +76,8 @@ pub fn view(cluster: &Cluster, member: &Member) -> MemberView {
 fn shown_contact(from: &Member, to: &Member) -> Option<Contact> {
     let contact = from.report.contacts.iter().find(|contact| contact.member_id == to.id.0)?;
     Some(match lasting_failure(from, to, contact) {
+        // The connections to a paused member stay open for some seconds, and those to a starting member fail obscurely.
+        _ if to.is_down() => Contact { failure: to.activity.unavailable.clone(), ..*contact },
         Some(_) => contact.clone(),
         None => Contact { failure: String::new(), failing_milliseconds: 0, ..*contact },
     })
@@ -105,7 +107,8 @@ pub fn not_checked(cluster: &Cluster, are_client_urls_tried: bool) -> Vec<String
     if links.any(|link| link.is_connected && link.round_trip_microseconds == 0) {
         gaps.push("some round trips and clocks: they are measured a few seconds after a start".to_owned());
     }
-    for silent in &cluster.silent_endpoints {
+    let is_told = |endpoint: &str| cluster.members.iter().any(|member| member.is_down() && member.is_at(endpoint));
+    for silent in cluster.silent_endpoints.iter().filter(|silent| !is_told(&silent.endpoint)) {
         gaps.push(format!("the endpoint {}: {}", plain(&silent.endpoint), silent.reason));
     }
     if cluster.members.len() > 1 {

@@ -75,14 +75,12 @@ fn busy_processor(member: &Member, condition: &Condition) -> Option<Finding> {
         .with_cost(cost)
         .independent_if(others > own);
     Some(if is_machine_idle && condition.processor_wait_microseconds > own {
-        finding.with_advice(format!(
-            "Its machine has idle processors, so {name} is throttled or bound to a busy one: raise its limit (the \
-             container's CPU limit, CPUQuota=, taskset)."
-        ))
+        finding.with_advice(
+            "Its machine has idle processors, so the member is throttled or bound to a busy one: raise its limit (the \
+             container's CPU limit, CPUQuota=, taskset).",
+        )
     } else if others > own {
-        finding.with_advice(format!(
-            "Stop or move the other programs on the machine of {name} (`top` shows them), or give it more processors."
-        ))
+        finding.with_advice("Stop or move the other programs on its machine (`top` shows them), or add processors.")
     } else {
         finding
     })

@@ -61,7 +61,7 @@ fn other_cluster(cluster: &Cluster, foreign: &[&Member]) -> Option<Finding> {
         listed(&foreign.iter().map(described).collect::<Vec<_>>()),
         to_hex(cluster.id)
     );
-    Some(Finding::warning(Cause::OtherCluster, Subject::Cluster, summary))
+    Some(Finding::critical(Cause::OtherCluster, Subject::Cluster, summary))
 }
 
 fn restarting_after_removal(cluster: &Cluster) -> Option<Finding> {

@@ -7,8 +7,8 @@ use kvorum_api::kvorumpb::{self, Severity};
 use super::cluster::Cluster;
 use crate::findings::{Cause, Finding, Subject, catalog};
 
-/// Without consequences, each topic once, and the most important first.
-pub fn reported(cluster: &Cluster, found: Vec<Finding>) -> Vec<kvorumpb::Finding> {
+/// Without consequences, and the most important first. Equal findings are merged, unless `lists_each_member`.
+pub fn reported(cluster: &Cluster, found: Vec<Finding>, lists_each_member: bool) -> Vec<kvorumpb::Finding> {
     let explaining: Vec<&Finding> = found.iter().filter(|one| !consequences(one).is_empty()).collect();
     let is_explained = |one: &Finding| explaining.iter().any(|other| explains(cluster, other, one));
     let explained: Vec<bool> = found.iter().map(is_explained).collect();
@@ -19,8 +19,7 @@ pub fn reported(cluster: &Cluster, found: Vec<Finding>) -> Vec<kvorumpb::Finding
 
     let mut merged: Vec<(Finding, Vec<String>)> = Vec::new();
     for finding in kept {
-        let is_alike = |first: &Finding| first.topic.is_some() && first.topic == finding.topic;
-        match merged.iter_mut().find(|(first, _)| first.cause == finding.cause && is_alike(first)) {
+        match merged.iter_mut().find(|(first, _)| !lists_each_member && first.is_like(&finding)) {
             Some((_, others)) => others.extend(finding.subject.members().iter().map(|id| cluster.name(*id))),
             None => merged.push((finding, Vec::new())),
         }

@@ -1,9 +1,11 @@
 //! One test for each rule, with made-up reports. Those about who reaches whom are in [`partitions`], those about the
 //! errors of one client or method in [`failing`], causes that look like others in [`lookalikes`],
 //! what a finding names and hides in [`subjects`], and logged warnings, causers and recovery in [`evidence`].
+//! [`first_step`] checks what an operator reads first in an outage.
 
 mod evidence;
 mod failing;
+mod first_step;
 mod lookalikes;
 mod partitions;
 mod subjects;
@@ -222,7 +224,8 @@ fn stalls() {
     expect(&stalled([Stall::ApplyStalled, none, none]), "stalled-member", &["m1 has applied no"]);
     expect(&stalled([waits, waits, none]), "stalled-writes", &["m1 leads"]);
     let found = stalled([waits, log, log]);
-    assert!(found.len() == 2 && found.iter().all(|f| f.cause == "stalled-disk" && f.severity() == Severity::Critical));
+    expect(&found, "stalled-disk", &["disk of m2", "also concerns m3"]);
+    assert_eq!(found[0].severity(), Severity::Critical);
 }
 
 #[test]
@@ -355,12 +358,8 @@ fn a_slow_disk() {
     });
     let found =
         findings_after(|reports| reports.iter_mut().for_each(|report| report.recent_sync_microseconds = 200_000));
-    assert_eq!(found.len(), 3);
-    assert!(
-        found
-            .iter()
-            .all(|f| f.summary.contains("last syncs of its log took 200 ms") && !f.advice.contains("move-leader"))
-    );
+    let text = expect(&found, "slow-disk", &["last syncs of its log took 200 ms", "also concerns m2 and m3"]);
+    assert!(!text.contains("move-leader"), "{text}");
 }
 
 #[test]
@@ -572,7 +571,7 @@ fn a_slow_disk_that_has_only_the_database() {
 
 #[test]
 fn a_throttled_processor_and_a_clock_that_is_far_off() {
-    check("busy-processor", &["m1 is throttled", "CPU limit"], |members| {
+    check("busy-processor", &["processor of m1", "is throttled", "CPU limit"], |members| {
         of(&mut members[0]).processor_wait_microseconds = 90_000_000;
         delay(&mut members[0]);
         members.iter_mut().for_each(|member| member.prefixes.clear());

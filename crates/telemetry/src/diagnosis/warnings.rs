@@ -12,9 +12,6 @@ use crate::findings::{Cause, Finding, Subject, warning_if};
 /// it may be about something outside a healthy cluster, and scripts take the exit code of `why` for its health.
 const ERROR_AGE_MILLISECONDS_MAX: u64 = 300_000;
 
-/// Tells these topics from those of reserves and incidents, whose kinds are positive.
-const TOPIC_KIND: i32 = -1;
-
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let all = cluster.answering().flat_map(|member| member.report.warnings.iter().map(move |one| (member, one)));
     all.map(|(member, warning)| finding(member, warning)).collect()
@@ -28,7 +25,6 @@ fn finding(member: &Member, warning: &LoggedWarning) -> Finding {
     let details = if details.is_empty() { String::new() } else { format!(": {details}") };
     let summary =
         format!("{} logged {}{times} {} ago{details}.", member.name, quote(message), lasted(*age_milliseconds));
-    let finding = Finding::new(severity, Cause::LoggedWarning, Subject::Member(member.id), summary)
-        .with_topic(Some((TOPIC_KIND, message.clone())));
+    let finding = Finding::new(severity, Cause::LoggedWarning, Subject::Member(member.id), summary).with_topic(message);
     if hint.is_empty() { finding } else { finding.with_advice(format!("The line has this hint: {hint}.")) }
 }

@@ -24,6 +24,7 @@ const OF_ABSENCE: &[Cause] = &[
     LaggingMember,
     PromotableLearner,
     MemberNotServing,
+    ArchiveNotWritten,
 ];
 const OF_LINKS: &[Cause] = &[LeaderChanges, FailingRequests, SlowNetwork, LaggingMember, FlappingMember];
 const OF_DELAYS: &[Cause] = &[LeaderChanges, FailingRequests, LaggingMember];
@@ -54,9 +55,11 @@ pub fn entry(cause: Cause) -> Entry {
     match cause {
         NoLeader => row("None of the members that answer [has a leader](../problems/no-leader.md).",
             "Start the members that are down, and repair the connections that the finding names.").explains(OF_ABSENCE),
-        LostMajority => row("Too few voters answer for a quorum. The finding has the commands that [recover the \
-            cluster](../problems/lost-data.md#what-to-do) if the others are gone for good.",
-            "Bring the missing members back if you can: then no write is lost."),
+        LostMajority => row("Too few voters are left for a quorum. Critical if the others have lost their data, a \
+            notice if they are only silent. The finding names the member from which to \
+            [recover](../problems/majority-lost.md).",
+            "Bring the missing members back with their data if you can: then no write is lost. Otherwise run \
+             `kvorumutl recover` at the member with the newest data."),
         MemberWithoutLeader => row("The cluster works, but this member is cut off from the leader.",
             "Repair the connections that the finding names. Until then, use the other members.").explains(OF_ABSENCE),
         UnreachableMember => row("Nobody gets an answer from a member, or it was added and never started.",
@@ -104,7 +107,8 @@ pub fn entry(cause: Cause) -> Entry {
         SplitCluster => row("Two sides have their own leaders and member lists.",
             "One side was started as a new cluster while the other still had a majority. Send all clients to one side, \
              and save a snapshot of each before you change anything else.")
-            .explains(&[RemovedMember, UnreachableMember, MemberWithoutLeader, BrokenLink, LaggingMember]),
+            .explains(&[RemovedMember, UnreachableMember, MemberWithoutLeader, BrokenLink, LaggingMember,
+                        DifferentData]),
         Corrupt => row("The alarm [CORRUPT](../problems/corrupt-cluster.md) is raised.", COMPARE_DATA)
             .explains(&[FailingRequests, DifferentData]).cluster_wide(),
         DifferentData => row("Members have different histories, or [different \

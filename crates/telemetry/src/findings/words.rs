@@ -24,10 +24,27 @@ pub fn sentences(parts: &[&str]) -> String {
     parts.iter().copied().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
-/// A name as it is if it has only ordinary characters, otherwise quoted.
+/// Numbers the steps that are not empty, if there are several. `kvorumctl` and the console show these as a list.
+pub fn steps(parts: &[&str]) -> String {
+    let parts: Vec<&str> = parts.iter().copied().filter(|part| !part.is_empty()).collect();
+    match parts[..] {
+        [only] => only.to_owned(),
+        _ => (1..).zip(parts).map(|(number, step)| format!("({number}) {step}")).collect::<Vec<_>>().join(" "),
+    }
+}
+
+/// The beginning of an error that another process has worded, and whose length is therefore unknown.
+pub fn excerpt(error: &str, words_max: usize) -> String {
+    match error.match_indices(' ').nth(words_max - 1) {
+        Some((end, _)) => format!("{}…", &error[..end]),
+        None => error.to_owned(),
+    }
+}
+
+/// A name as it is if it has only ordinary characters, otherwise quoted. A backquote would make it look like a command.
 pub fn plain(name: &str) -> String {
     let is_ordinary = |character: char| character.is_ascii_graphic() && !"\"'\\`".contains(character);
-    if !name.is_empty() && name.chars().all(is_ordinary) { name.to_owned() } else { quote(name) }
+    if !name.is_empty() && name.chars().all(is_ordinary) { name.to_owned() } else { quote(name).replace('`', r"\x60") }
 }
 
 /// `the user alice from 10.0.0.7`, as far as they are known.

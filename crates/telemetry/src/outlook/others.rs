@@ -20,7 +20,7 @@ const LAST_CALL_MILLISECONDS_MAX: u64 = 60_000;
 pub struct Others {
     followers: Vec<Observed>,
     /// With their time.
-    last_errors: BTreeMap<MemberId, (String, MemberTime)>,
+    last_errors: BTreeMap<MemberId, (LastError, MemberTime)>,
     /// With the times of their first and last call.
     removed_callers: BTreeMap<MemberId, (MemberTime, MemberTime)>,
 }
@@ -62,8 +62,8 @@ impl Others {
 
     /// The id must be in the member list, which bounds their number.
     pub fn record_last_error(&mut self, now: MemberTime, error: &LastError) {
-        self.last_errors
-            .insert(MemberId(error.member_id), (error.error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect(), now));
+        let text = error.error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect();
+        self.last_errors.insert(MemberId(error.member_id), (LastError { error: text, ..*error }, now));
     }
 
     /// The id must be that of a removed member.
@@ -74,12 +74,9 @@ impl Others {
     /// The report must have its member list.
     pub fn fill(&mut self, now: MemberTime, report: &mut MemberReport) {
         self.last_errors.retain(|id, _| report.members.iter().any(|member| member.id == id.0));
-        let last_error = |(id, (error, at)): (&MemberId, &(String, MemberTime))| LastError {
-            member_id: id.0,
-            error: error.clone(),
-            age_milliseconds: age(*at, now),
-        };
-        report.last_errors = self.last_errors.iter().map(last_error).collect();
+        let last_error =
+            |(error, at): &(LastError, MemberTime)| LastError { age_milliseconds: age(*at, now), ..error.clone() };
+        report.last_errors = self.last_errors.values().map(last_error).collect();
         report.late_followers =
             self.followers.iter().map(|observed| observed.late).filter(|late| late.milliseconds > 0).collect();
         let caller = |(id, (first, last)): (&MemberId, &(MemberTime, MemberTime))| RemovedCaller {

@@ -77,10 +77,10 @@ pub fn finding(outlook: &Outlook, kind: Kind, subject: Subject, member: &str) ->
     let all = ended(outlook, kind);
     let latest = *all.last()?;
     let sum = |amount: fn(&Incident) -> u64| all.iter().map(|one| amount(one)).fold(0, u64::saturating_add);
+    // The details of the other kinds differ only in their figures, or in the member that saw them.
     let topic = match kind {
-        Kind::NoLeader | Kind::LeaderChange | Kind::Alarm => Some(String::new()),
-        Kind::ClientTls | Kind::LargeRequests => Some(latest.detail.clone()),
-        _ => None,
+        Kind::Crash | Kind::Failure | Kind::Shortage | Kind::ClientTls | Kind::LargeRequests => &latest.detail,
+        _ => "",
     };
 
     let at_least = if all.len() >= INCIDENTS_PER_KIND_MAX { "at least " } else { "" };
@@ -103,5 +103,5 @@ pub fn finding(outlook: &Outlook, kind: Kind, subject: Subject, member: &str) ->
     };
     let detail = if latest.detail.is_empty() { String::new() } else { format!(": {}", latest.detail) };
     let summary = format!("{member} {what}{times} {age} ago{duration}{detail}.");
-    Some(Finding::new(severity, cause, subject, summary).with_topic(topic.map(|which| (kind.into(), which))))
+    Some(Finding::new(severity, cause, subject, summary).with_topic(topic))
 }

@@ -72,13 +72,12 @@ pub fn finding(reserve: &Reserve, subject: Subject, member: &str, prefixes: &[Pr
     let severity = severity(reserve)?;
     let rule = rule(reserve)?;
     let which = match rule.measure {
-        Measure::Bytes | Measure::Count if reserve.kind() != Kind::Quota => None,
-        Measure::Date { .. } => Some(format!("{} {}", reserve.name, reserve.detail)),
-        _ => Some(reserve.name.clone()),
+        Measure::Date { .. } => format!("{} {}", reserve.name, reserve.detail),
+        _ => reserve.name.clone(),
     };
     let summary = format!("{}{}. {}", state(reserve, &rule, member), largest_clause(prefixes), rule.effect);
     let finding = Finding::new(severity, rule.cause, subject, summary).with_advice(advice(reserve, &rule));
-    Some(finding.with_topic(which.map(|which| (reserve.kind, which))))
+    Some(finding.with_topic(format!("{} {which}", reserve.kind)))
 }
 
 fn time(seconds: i64) -> String {

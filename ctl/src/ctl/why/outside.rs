@@ -74,16 +74,20 @@ pub fn without_reports(endpoints: &[SilentEndpoint]) -> ExamineResponse {
 }
 
 fn no_report(alike: &[&SilentEndpoint]) -> Finding {
-    let sentence = |one: &&SilentEndpoint| format!("{}: {}.", one.endpoint, one.reason.trim_end_matches(['.', '?']));
-    let summary = format!("No diagnosis from {}", alike.iter().map(sentence).collect::<Vec<_>>().join(" "));
+    let SilentEndpoint { endpoint, reason, .. } = alike[0];
+    let mut summary = format!("No diagnosis from {endpoint}: {}.", reason.trim_end_matches(['.', '?']));
+    if alike.len() > 1 {
+        let others: Vec<&str> = alike[1..].iter().map(|other| &*other.endpoint).collect();
+        summary += &format!(" This also concerns {}.", others.join(", "));
+    }
     finding(Severity::Critical, Cause::NoReport, 0, summary, remedy(alike[0]).to_owned())
 }
 
 fn remedy(silent: &SilentEndpoint) -> &'static str {
     match silent.kind() {
         FailureKind::Starting => {
-            "Wait: a restart would begin the start again. If this lasts, read its log: a new member needs the others, \
-             or its discovery service."
+            "Give `why` the endpoints of all members: only one that runs with its data can tell what the cluster \
+             needs. Do not restart this member meanwhile, because that would begin its start again."
         }
         _ if silent.is_connected => {
             "A server answers there, but makes no diagnosis. If it is a proxy, its members may be down: ask them \
@@ -233,7 +237,7 @@ mod tests {
             let silent = |at: &str| SilentEndpoint { endpoint: at.into(), kind: kind.into(), ..Default::default() };
             let found = without_reports(&[silent("a:1"), silent("b:1")]).findings;
             assert!(
-                found.len() == 1 && found[0].summary.contains(" b:1: ") && found[0].advice.contains(words),
+                found.len() == 1 && found[0].summary.ends_with("concerns b:1.") && found[0].advice.contains(words),
                 "{found:?}"
             );
         }

@@ -159,10 +159,9 @@ fn describe(one: &str, other: &str, evidence: Evidence) -> Finding {
     };
     let summary =
         format!("{one} and {other} are not one cluster: {reason}. Each takes writes that the other never gets.");
-    let (severity, cause, remedy) = match evidence {
-        Evidence::ClusterIds(..) => (Severity::Warning, Cause::OtherCluster, "Correct the endpoints of all clients."),
+    let (cause, remedy) = match evidence {
+        Evidence::ClusterIds(..) => (Cause::OtherCluster, "Correct the endpoints of all clients."),
         _ => (
-            Severity::Critical,
             Cause::SplitCluster,
             "Send all clients to one side, and save a snapshot of each before you change anything else.",
         ),
@@ -171,7 +170,7 @@ fn describe(one: &str, other: &str, evidence: Evidence) -> Finding {
         "{remedy} If one snapshot was restored on each machine by itself, restore the best one on all of them, with \
          the same --initial-cluster and each member's own --name and --initial-advertise-peer-urls."
     );
-    finding(severity, cause, 0, summary, advice)
+    finding(Severity::Critical, cause, 0, summary, advice)
 }
 
 #[cfg(test)]

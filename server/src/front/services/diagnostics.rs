@@ -76,7 +76,8 @@ impl Diagnostics<'_> {
             }];
             let settings = self.core.config.shown_settings.clone();
             let metrics = if request.wants_metrics { self.core.metrics_page() } else { String::new() };
-            Ok(frame_of(&ReportResponse { header: self.core.current_header(), reports, settings, metrics }))
+            let header = self.core.current_header();
+            Ok(frame_of(&ReportResponse { header, reports, settings, metrics, vitals: Vec::new() }))
         };
         self.answers.get(wants_leader.then_some((GrpcMethod::Report, &message)), Box::pin(make)).await
     }

@@ -183,7 +183,7 @@ async fn expect_refusal(flags: &[&str], endpoint: &str, error: &str) {
     until("the request is refused", async || {
         let output = kvorumctl(&[endpoint], &[flags, &["why"]].concat()).await;
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(!said.contains("leads in term"), "{said}");
+        assert!(!said.contains(" leads"), "{said}");
         if said.contains(error) { Ok(()) } else { Err(Status::unavailable(said)) }
     })
     .await;

@@ -136,15 +136,13 @@ fn a_lost_majority_is_recovered_from_the_newest_sound_log() {
     assert_eq!(causes(&found), ["no-leader", "lost-majority"]);
     let words = [
         "Only if m3, m4 and m5 cannot come back",
-        "`cp -a '/my data' '/my data.before-recovery'`",
-        "Start m2 once with its usual flags and --force-new-cluster",
-        "--endpoints=http://m2:2379 member add --learner",
+        "in the pod of m2, while it runs: `kvorumutl recover --data-dir '/my data'`",
     ];
     expect(&found[1..], "lost-majority", &words);
 
     reports[1].damage = "a flipped bit".into();
     let found = examine(0, reports, &[]).findings;
-    expect(&found[found.len() - 1..], "lost-majority", &["Start m1 once"]);
+    expect(&found[found.len() - 1..], "lost-majority", &["in the pod of m1"]);
 }
 
 #[test]
@@ -158,7 +156,8 @@ fn members_that_refuse_a_certificate_are_not_gone() {
         ..SilentEndpoint::default()
     };
     let found = examine(0, minority(FailureKind::TimedOut), &[3, 4, 5].map(refusing)).findings;
-    assert_eq!(causes(&found), ["no-leader", "unreachable-endpoint", "unreachable-endpoint", "unreachable-endpoint"]);
+    assert_eq!(causes(&found), ["no-leader", "unreachable-endpoint"]);
+    expect(&found[1..], "unreachable-endpoint", &["m3:2379 (unknown authority)", "also concerns m4 and m5"]);
     let text = expect(&found[..1], "no-leader", &["could not ask m3 at m3:2379 either: unknown authority."]);
     assert!(!text.contains("their endpoints"), "{text}");
 }

@@ -8,7 +8,7 @@ const TIMEOUT: &str = "dial: i/o timeout";
 const REFUSED: &str = "Connection refused (os error 111)";
 
 /// Members with the ids 1, 2, … that follow these leaders. Each pair in `cuts` is a member that does not reach another.
-fn cluster(leaders: &[u64], cuts: &[(u64, u64)]) -> Vec<MemberReport> {
+pub fn cluster(leaders: &[u64], cuts: &[(u64, u64)]) -> Vec<MemberReport> {
     let member = |(id, leader): (u64, &u64)| MemberActivity {
         member_id: id,
         member_name: format!("m{id}"),
@@ -29,7 +29,7 @@ fn contact(reports: &mut [MemberReport], from: u64, to: u64) -> &mut Contact {
     reports[from as usize - 1].contacts.iter_mut().find(|contact| contact.member_id == to).expect("a contact")
 }
 
-fn silence(reports: &mut [MemberReport], ids: &[u64], reason: &str) {
+pub fn silence(reports: &mut [MemberReport], ids: &[u64], reason: &str) {
     for id in ids {
         let activity = MemberActivity { member_id: *id, unavailable: reason.to_owned(), ..MemberActivity::default() };
         reports[*id as usize - 1] = MemberReport { activity: Some(activity), is_partial: true, ..Default::default() };
@@ -37,7 +37,7 @@ fn silence(reports: &mut [MemberReport], ids: &[u64], reason: &str) {
 }
 
 /// The same in each order of the reports.
-fn found(mut reports: Vec<MemberReport>) -> Vec<Finding> {
+pub fn found(mut reports: Vec<MemberReport>) -> Vec<Finding> {
     let first = examine(0, reports.clone(), &[]);
     for _ in 0..reports.len() {
         reports.rotate_left(1);
@@ -107,8 +107,7 @@ fn two_against_three() {
     let cuts: Vec<(u64, u64)> = [4, 5].into_iter().flat_map(|a| (1..=3).flat_map(move |b| [(a, b), (b, a)])).collect();
     let mut reports = cluster(&[1, 1, 1, 0, 0], &cuts);
     let all = found(reports.clone());
-    let causes: Vec<(&str, u64)> = all.iter().map(|finding| (&*finding.cause, finding.member_id)).collect();
-    assert_eq!(causes, [("member-without-leader", 4), ("member-without-leader", 5)]);
+    expect(&all, "member-without-leader", &["m4 has had no leader", "also concerns m5"]);
     assert!(all[0].summary.contains("if one more voting member fails"), "{all:?}");
     silence(&mut reports, &[1, 2, 3], TIMEOUT);
     expect(&found(reports), "no-leader", &["m4 and m5 cannot know what m1, m2 and m3 do"]);
@@ -267,7 +266,8 @@ fn the_last_error_of_a_member_counts_until_it_was_connected_again() {
     let told = |age_milliseconds| {
         let mut reports = cluster(&[1, 1, 1], &[(1, 3), (2, 3)]);
         silence(&mut reports, &[3], REFUSED);
-        reports[1].last_errors = vec![LastError { member_id: 3, error: "no space left".to_owned(), age_milliseconds }];
+        reports[1].last_errors =
+            vec![LastError { member_id: 3, error: "no space left".to_owned(), age_milliseconds, has_lost_data: false }];
         found(reports)
     };
     expect(&told(5_000)[..1], "failed-member", &["m3 ended 5.0 s ago with this error: no space left."]);

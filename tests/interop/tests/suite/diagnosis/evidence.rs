@@ -69,13 +69,30 @@ async fn the_advice_after_a_lost_majority_recovers_the_newest_data() {
     let mut findings = answer["findings"].as_array().into_iter().flatten();
     let finding = findings.find(|finding| finding["cause"] == "lost-majority").expect("it was awaited");
     let mut commands = finding["advice"].as_str().expect("advice").split('`').skip(1).step_by(2);
-    let addition = commands.find_map(|command| command.strip_prefix("kvorumctl ")).expect("a command");
+    let recovery = commands.find_map(|command| command.strip_prefix("kvorumutl ")).expect("a command");
 
-    cluster.members[..2].iter_mut().for_each(Member::kill);
-    cluster.members[0].set_flags(vec!["--force-new-cluster".to_owned()]);
-    cluster.members[0].restart().expect("the member starts");
+    tools::run(command::kvorumutl().args(recovery.split(' ')).arg("--yes")).expect("the recovery succeeds");
+    until("the survivor takes writes", async || cluster.client(0).try_put(put("later", b"1")).await).await;
     assert_eq!(cluster.client(0).get("newest").await.as_deref(), Some("value"));
-    succeed(&urls[0], addition).await;
+}
+
+#[tokio::test]
+async fn two_empty_disks_are_the_first_finding() {
+    let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 3], &["--auto-repair"]).await;
+    cluster.client(0).put("a", b"1").await;
+    cluster.members[1..].iter_mut().for_each(Member::kill);
+    for member in &mut cluster.members[1..] {
+        std::fs::remove_dir_all(member.folder().join("data")).expect("it exists");
+        member.launch().expect("the member starts");
+        member.until_logged("the repair waits").await;
+    }
+
+    let urls = cluster.urls();
+    for endpoints in [&[&*urls[0]][..], &[&urls[2], &urls[1], &urls[0]]] {
+        let answer = expect(endpoints, "lost-majority", &["m-2 and m-3 is empty", "continue from m-1"]).await;
+        assert_eq!(answer["findings"][0]["cause"], "lost-majority", "{answer:#}");
+        assert_eq!(answer["members"][1]["unavailable"], "its data directory is empty", "{answer:#}");
+    }
 }
 
 #[tokio::test]
