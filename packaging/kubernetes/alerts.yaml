@@ -101,11 +101,12 @@ groups:
           summary: Writes wait for the disk of {{ $labels.instance }}, up to {{ $value | humanizeDuration }}
           description: Each write is confirmed after a majority has synced it. Move the member to a faster disk, or what shares it.
 
+      # etcd's counter of leader changes would include the handovers of rolling restarts.
       - alert: KvorumLeaderChangesOften
-        expr: max by (job, namespace) (increase(etcd_server_leader_changes_seen_total{job="kvorum"}[1h])) > 5
+        expr: max by (job, namespace) (kvorum_recent_incidents{job="kvorum", kind="leader-change"}) > 5
         labels: {severity: ticket}
         annotations:
-          summary: The leader has changed {{ $value | humanize }} times within an hour; writes pause each time
+          summary: The leader was lost at least {{ $value | humanize }} times within an hour; writes pause each time
           description: Usually the leader's processor or disk is overloaded, or the network loses packets.
 
       - alert: KvorumRunsOutOfDescriptors

@@ -109,3 +109,6 @@ pub const INTERVENING_CALLERS_MAX: usize = 4;
 
 /// Locks and elections in a report.
 pub const LOCK_QUEUES_MAX: usize = 3;
+
+/// A report counts the connections to a peer that ended within this time.
+pub const DISCONNECTIONS_AGE_MAX: Duration = Duration::from_secs(300);

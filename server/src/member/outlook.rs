@@ -232,8 +232,11 @@ impl Observer {
         }
         files.records.judge_long_sync(now, seen.led_until);
 
-        // The first leader that this process sees does not count as a change of leader.
-        for _ in 0..increase(&mut seen.leader_changes, core.status.unplanned_elections().saturating_sub(1)) {
+        // The first leader that this process sees does not count as a change of leader. A learner does not vote, so it
+        // cannot tell a handover from an election.
+        let changes = increase(&mut seen.leader_changes, core.status.unplanned_elections().saturating_sub(1));
+        let elections = if core.status.is_learner() { 0 } else { changes };
+        for _ in 0..elections {
             let detail = seen.leader.map_or(String::new(), |former| describe_former_leader(core, former));
             files.records.incidents.lock().add(incident::Kind::LeaderChange, (now, now), &detail);
         }

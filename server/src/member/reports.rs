@@ -21,7 +21,7 @@ use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::stalls::Stuck;
 use kvorum_store::Member;
 use kvorum_telemetry::diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, SLOW_REQUESTS_MAX};
-use kvorum_telemetry::limits::MISCONFIGURATIONS_MAX;
+use kvorum_telemetry::limits::{DISCONNECTIONS_AGE_MAX, MISCONFIGURATIONS_MAX};
 use prost::Message as _;
 
 use crate::member::core::Core;
@@ -32,8 +32,6 @@ use crate::member::role_risks;
 /// How long a member may take to send its report before the other members are asked to relay the request.
 const RELAY_DELAY: Duration = Duration::from_millis(300);
 
-/// A report counts the connections to a peer that ended within this time.
-const DISCONNECTIONS_AGE_MAX: Duration = Duration::from_secs(300);
 /// A report counts the probes of a peer within this time.
 const PROBES_AGE_MAX: Duration = Duration::from_secs(60);
 

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use kvorum_api::MemberId;
-use kvorum_api::kvorumpb::{Contact, FailureKind, LastError, SilentEndpoint};
+use kvorum_api::kvorumpb::{Contact, FailureKind, LastError, SilentEndpoint, incident};
 use kvorum_base::ids::to_hex;
 use kvorum_base::units::time;
 
@@ -16,6 +16,8 @@ use super::connections::{Target, rank, remedy};
 use super::{addresses, recovery};
 use crate::findings::words::{excerpt, lasted, listed, plain, sentences, steps};
 use crate::findings::{Cause, Finding, Subject, warning_if};
+use crate::limits::DISCONNECTIONS_AGE_MAX;
+use crate::outlook::{before, incidents};
 
 /// Members find each other again within this time after a start, or after a connection has ended.
 const FAILING_MILLISECONDS_MIN: u64 = 2_000;
@@ -400,8 +402,19 @@ fn broken_link(broken: &[BrokenLink]) -> Option<Finding> {
     Some(Finding::warning(Cause::BrokenLink, common_subject(&pairs), summary).with_advice(advice))
 }
 
+/// How many of the connections to a member have ended for another reason than its clean restarts.
+fn unplanned_disconnections(to: &Member, contact: &Contact) -> u32 {
+    let restarts = to.report.outlook.iter().flat_map(|outlook| {
+        let since = before(outlook.now_milliseconds, DISCONNECTIONS_AGE_MAX);
+        let all = incidents::of_kind(outlook, incident::Kind::Restart);
+        all.into_iter().filter(move |restart| restart.ended_milliseconds >= since)
+    });
+    contact.disconnections.saturating_sub(restarts.count() as u32)
+}
+
 fn flapping_member(cluster: &Cluster) -> Option<Finding> {
-    let flapping = || cluster.contacts().filter(|(.., contact)| contact.disconnections >= DISCONNECTIONS_MIN);
+    let flapping =
+        || cluster.contacts().filter(|(_, to, contact)| unplanned_disconnections(to, contact) >= DISCONNECTIONS_MIN);
     let most = flapping().map(|(.., contact)| contact.disconnections).max()?;
     let subject = common_subject(&flapping().map(|(from, to, _)| [from.id, to.id]).collect::<Vec<_>>());
     let which = match subject {

@@ -35,7 +35,7 @@ const SHOWN_TASK_TIME_MIN: Duration = Duration::from_secs(3);
 const READY_PERCENT: u64 = 90;
 
 /// Leaders are also elected when members start. Handovers count only if there are that many more than members: a
-/// rolling restart may cause one for each.
+/// rolling restart may cause one for each. They never make a warning.
 const LEADER_CHANGES_MIN: u64 = 3;
 
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {
@@ -123,16 +123,23 @@ fn lagging(cluster: &Cluster, member: &Member, committed: u64) -> Option<Finding
 }
 
 fn leader_changes(cluster: &Cluster) -> Option<Finding> {
-    let too_many = cluster.conditions().filter(|(member, condition)| {
-        // A learner does not vote, so it sees no handover.
-        let planned = if member.activity.is_learner { u64::MAX } else { member.report.leader_transfers };
-        condition.leader_changes >= LEADER_CHANGES_MIN + planned.min(cluster.members.len() as u64)
-    });
-    let changes = too_many.map(|(_, condition)| condition.leader_changes).max()?;
+    // The most changes that a member has seen, if they are too many even without so many of its handovers.
+    let too_many = |handovers_max: u64| {
+        let counts = cluster.conditions().filter_map(|(member, condition)| {
+            // A learner does not vote, so it sees no handover.
+            let planned = if member.activity.is_learner { u64::MAX } else { member.report.leader_transfers };
+            let unplanned = condition.leader_changes.saturating_sub(planned.min(handovers_max));
+            (unplanned >= LEADER_CHANGES_MIN).then_some(condition.leader_changes)
+        });
+        counts.max()
+    };
+    let changes = too_many(cluster.members.len() as u64)?;
+    let severity = warning_if(too_many(u64::MAX).is_some());
+
     let summary =
         format!("The leader changed {changes} times in the last minute; each time, writes wait for an election.");
     Some(
-        Finding::warning(Cause::LeaderChanges, Subject::Cluster, summary)
+        Finding::new(severity, Cause::LeaderChanges, Subject::Cluster, summary)
             .with_evidence(&causers::caller_of(cluster, &[GrpcMethod::MoveLeader])),
     )
 }

@@ -34,11 +34,19 @@ struct RoundTrip<'a> {
     microseconds: u64,
 }
 
+/// Between which members probes count. A member that waits for a processor delays probes too, so only the probes
+/// between calm members prove a loss of packets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ends {
+    Calm,
+    Any,
+}
+
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let cost = cluster.stage_time(&[Stage::Replication, Stage::Confirmation]);
     let found = match slow_network(cluster, cost) {
         Some(slow) if slow.severity > Severity::Notice => Some(slow),
-        distant => lossy_network(cluster).or(distant),
+        distant => lossy_network(cluster, Ends::Calm).or_else(|| lossy_network(cluster, Ends::Any)).or(distant),
     };
     let with_load = |finding: Finding| {
         let members = finding.subject.members().iter().filter_map(|id| cluster.member(*id));
@@ -147,13 +155,12 @@ fn advice_for_distant(cluster: &Cluster, Member { id, name, .. }: &Member) -> St
 }
 
 /// How many probes from and to a member were delayed, and how many there were.
-fn probes_of(cluster: &Cluster, member: &Member) -> (u64, u64) {
-    // A member that waits for a processor delays probes too.
-    let is_calm = |end: &Member| end.activity.condition.is_none_or(|own| !is_busy(&own));
+fn probes_of(cluster: &Cluster, member: &Member, ends: Ends) -> (u64, u64) {
+    let counts = |end: &Member| ends == Ends::Any || end.activity.condition.is_none_or(|own| !is_busy(&own));
     let mut delayed = 0;
     let mut all = 0;
     for (from, to, contact) in cluster.contacts().filter(|(from, to, _)| [from.id, to.id].contains(&member.id)) {
-        if is_calm(from) && is_calm(to) && !to.is_down() {
+        if counts(from) && counts(to) && !to.is_down() {
             // A pause at either end delays the probe that is under way.
             delayed +=
                 u64::from(contact.delayed_probes).saturating_sub(from.paused.count.saturating_add(to.paused.count));
@@ -163,9 +170,9 @@ fn probes_of(cluster: &Cluster, member: &Member) -> (u64, u64) {
     (delayed, all)
 }
 
-fn lossy_network(cluster: &Cluster) -> Option<Finding> {
-    let member = cluster.members.iter().max_by_key(|member| (probes_of(cluster, member), member.id))?;
-    let (delayed, all) = probes_of(cluster, member);
+fn lossy_network(cluster: &Cluster, ends: Ends) -> Option<Finding> {
+    let member = cluster.members.iter().max_by_key(|member| (probes_of(cluster, member, ends), member.id))?;
+    let (delayed, all) = probes_of(cluster, member, ends);
     if delayed < DELAYED_PROBES_MIN || delayed * 100 < all * DELAYED_PROBES_PERCENT {
         return None;
     }
@@ -176,5 +183,7 @@ fn lossy_network(cluster: &Cluster) -> Option<Finding> {
     );
     let advice =
         format!("Check `mtr` to {name} from another member, and `ip -s link`, the name service and swapping on it.");
-    Some(Finding::warning(Cause::SlowNetwork, member.subject(), summary).with_advice(advice))
+    let doubt = if ends == Ends::Any { " Processors are busy too, which may be the reason instead." } else { "" };
+    let finding = Finding::new(warning_if(ends == Ends::Calm), Cause::SlowNetwork, member.subject(), summary);
+    Some(finding.with_evidence(doubt).with_advice(advice))
 }

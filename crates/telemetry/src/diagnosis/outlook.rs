@@ -1,7 +1,7 @@
 //! What runs out or expires, and what happened in the last hour. The rules are in [`crate::outlook`], because a
 //! member's log and metrics follow them too.
 
-use kvorum_api::kvorumpb::{FailureKind, Outlook, Reserve, incident, reserve};
+use kvorum_api::kvorumpb::{FailureKind, Outlook, Reserve, Severity, incident, reserve};
 
 use super::causers;
 use super::cluster::{Cluster, Member};
@@ -32,13 +32,17 @@ fn of_reserve(member: &Member, reserve: &Reserve) -> Option<Finding> {
 }
 
 fn of_incidents(cluster: &Cluster, member: &Member, outlook: &Outlook, kind: incident::Kind) -> Option<Finding> {
-    use incident::Kind::{LargeRequests, LeaderChange, Overload, Stranger};
+    use incident::Kind::{LargeRequests, LeaderChange, Overload, PeerTls, Stranger};
     let finding = recent::finding(outlook, kind, member.subject(), &member.name)?;
     match kind {
         // Refusals that continue belong to the present.
         Overload | LargeRequests if recent::is_flood(outlook, kind) => None,
         // A learner does not vote, so it cannot tell a handover from an election.
         LeaderChange if member.activity.is_learner => None,
+        PeerTls if finding.severity == Severity::Notice => Some(finding.with_advice(
+            "This is normal for a moment after a member has got a new address. If it lasts, correct the certificate or \
+             the settings that the reason names.",
+        )),
         // Members that work together are not the ones that went astray. The caller may be at the URL of one of them.
         Stranger if cluster.answering().count() > 1 && cluster.leader().is_some() => {
             let is_listed = cluster.members.iter().any(|other| other.failure == Some(FailureKind::OtherCluster));

@@ -9,10 +9,12 @@ use kvorum_base::ids::to_hex;
 use super::causers;
 use super::cluster::{Cluster, Member};
 use crate::findings::words::{lasted, listed, plain};
-use crate::findings::{Cause, Finding, Subject, catalog};
+use crate::findings::{Cause, Finding, Subject, catalog, warning_if};
 
 /// A member that is removed while it runs calls for a moment, until it learns of that.
 const CALLING_MILLISECONDS_MIN: u64 = 5_000;
+/// After a planned removal, its supervisor starts it again until the operator, or the chart, turns it off.
+const FORGOTTEN_MILLISECONDS_MIN: u64 = 600_000;
 
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let strangers = cluster.strangers.iter().filter(|stranger| !stranger.report.endpoint.is_empty());
@@ -75,7 +77,8 @@ fn restarting_after_removal(cluster: &Cluster) -> Option<Finding> {
         to_hex(caller.member_id),
         lasted(caller.age_milliseconds)
     );
-    Some(Finding::warning(Cause::RemovedMember, Subject::Cluster, summary).with_advice(
+    let severity = warning_if(caller.lasted_milliseconds >= FORGOTTEN_MILLISECONDS_MIN);
+    Some(Finding::new(severity, Cause::RemovedMember, Subject::Cluster, summary).with_advice(
         "It stops each time: turn it off, and take it out of the clients' endpoints. The line \"rejected stream from \
          remote peer because it was removed\" in the log has its address. To use that machine again, run `kvorumctl \
          member add`, and start it with another --data-dir.",

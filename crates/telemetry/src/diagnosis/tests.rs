@@ -259,6 +259,7 @@ fn starts_and_handovers_are_no_alarm() {
     };
     assert_eq!(changes(4, 3), []);
     expect(&changes(8, 8), "leader-changes", &["8 times"]);
+    assert_eq!([8, 5].map(|planned| changes(8, planned)[0].severity()), [Severity::Notice, Severity::Warning]);
     let found = findings_after(|reports| {
         let started =
             Condition { milliseconds: 400, log_syncs: 4, log_sync_microseconds: 300_000, ..Default::default() };

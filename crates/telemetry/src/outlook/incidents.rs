@@ -7,9 +7,6 @@ use crate::limits::{INCIDENT_DETAIL_BYTES_MAX, INCIDENTS_PER_KIND_MAX};
 
 const HOUR_MILLISECONDS: u64 = 3_600_000;
 
-/// Refusals with less time between them are one series.
-pub(super) const SERIES_GAP_MILLISECONDS: u64 = 60_000;
-
 /// Stalls or pauses with less time between them are one incident.
 const SPAN_GAP_MILLISECONDS: i64 = 2_000;
 
@@ -84,7 +81,7 @@ impl Incidents {
             return;
         }
         let continued =
-            self.latest(kind).filter(|latest| now.abs_diff(latest.ended_milliseconds) < SERIES_GAP_MILLISECONDS);
+            self.latest(kind).filter(|latest| now.abs_diff(latest.ended_milliseconds) < series_gap_milliseconds(kind));
         let before = continued.map(|latest| latest.count);
         if before.is_none() {
             self.add(kind, (now, now), detail);
@@ -118,6 +115,12 @@ impl Incidents {
         }
         self.0.push(incident);
     }
+}
+
+/// Refusals with less time between them are one series. A member that is refused tries again many times a second, so a
+/// short pause shows that it has got through.
+pub(super) fn series_gap_milliseconds(kind: Kind) -> u64 {
+    if kind == Kind::PeerTls { 5_000 } else { 60_000 }
 }
 
 fn shortened(detail: &str) -> String {

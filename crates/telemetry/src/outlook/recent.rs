@@ -5,13 +5,17 @@ use kvorum_api::kvorumpb::incident::Kind;
 use kvorum_api::kvorumpb::{Incident, Outlook, Severity};
 use kvorum_base::units::count;
 
-use super::incidents::{self, SERIES_GAP_MILLISECONDS, of_kind};
+use super::incidents::{self, of_kind, series_gap_milliseconds};
 use crate::findings::words::lasted;
 use crate::findings::{Cause, Finding, Subject, warning_if};
 use crate::limits::INCIDENTS_PER_KIND_MAX;
 
 /// A series that has not ended is a warning from this many refusals on.
 const SERIES_REFUSALS_MIN: u64 = 10;
+
+/// A restarted pod has a new address, and its peers refuse its certificate until DNS knows that address. So refusals at
+/// the peer port are a fault only if they go on for longer than this, however often they occur.
+const NEW_ADDRESS_MILLISECONDS_MAX: u64 = 120_000;
 
 struct Rule {
     cause: Cause,
@@ -28,8 +32,10 @@ fn rule(kind: Kind) -> Option<Rule> {
         Kind::Unknown => return None,
         Kind::Crash => usual(Cause::RecentCrash, "restarted after an unclean stop"),
         Kind::Failure => usual(Cause::RecentFailure, "stopped after a fatal error"),
-        // Operators restart members.
-        Kind::Restart => from(5, Some(5), usual(Cause::RecentRestarts, "was stopped and restarted")),
+        // Operators restart members, but less often than a failing liveness probe does.
+        Kind::Restart => {
+            from(5, Some(INCIDENTS_PER_KIND_MAX), usual(Cause::RecentRestarts, "was stopped and restarted"))
+        }
         Kind::LeaderChange => from(2, Some(6), usual(Cause::RecentLeaderChanges, "saw the leader change")),
         Kind::NoLeader => usual(Cause::RecentNoLeader, "had no leader"),
         Kind::DiskStall => usual(Cause::RecentDiskStall, "had a stalled disk"),
@@ -54,7 +60,7 @@ fn rule(kind: Kind) -> Option<Rule> {
 pub fn is_flood(outlook: &Outlook, kind: Kind) -> bool {
     of_kind(outlook, kind).last().is_some_and(|latest| {
         latest.count >= SERIES_REFUSALS_MIN
-            && outlook.now_milliseconds.abs_diff(latest.ended_milliseconds) < SERIES_GAP_MILLISECONDS
+            && outlook.now_milliseconds.abs_diff(latest.ended_milliseconds) < series_gap_milliseconds(kind)
     })
 }
 
@@ -65,9 +71,12 @@ fn ended(outlook: &Outlook, kind: Kind) -> Vec<&Incident> {
 /// `None` if there is nothing to report.
 pub fn severity(outlook: &Outlook, kind: Kind) -> Option<Severity> {
     let rule = rule(kind)?;
-    let times = ended(outlook, kind).len();
-    let repeats = rule.warning_from.is_some_and(|limit| times >= limit || is_flood(outlook, kind));
-    (times >= rule.notice_from).then_some(warning_if(repeats))
+    let all = ended(outlook, kind);
+    let is_fault = |one: &&&Incident| kind != Kind::PeerTls || incidents::lasted(one) > NEW_ADDRESS_MILLISECONDS_MAX;
+
+    let goes_on = all.last().filter(is_fault).is_some() && is_flood(outlook, kind);
+    let repeats = rule.warning_from.is_some_and(|limit| goes_on || all.iter().filter(is_fault).count() >= limit);
+    (all.len() >= rule.notice_from).then_some(warning_if(repeats))
 }
 
 /// `member` is how the sentences call the subject.

@@ -249,6 +249,25 @@ fn many_refusals_are_a_warning_only_while_they_continue() {
     assert_eq!(at(399, &mut incidents), [format!("Notice {text} 5 min ago: expired.")]);
 }
 
+#[test]
+fn rollouts_are_no_warning_but_a_peer_that_stays_refused_and_endless_restarts_are() {
+    let mut incidents = Incidents::default();
+    let warnings =
+        |second, incidents: &mut _| at(second, incidents).iter().filter(|one| one.starts_with("Warning")).count();
+    for rollout in 0..9 {
+        incidents.add(Happened::Restart, (rollout * 40 * SECOND, rollout * 40 * SECOND), "");
+        for second in rollout * 40..rollout * 40 + 30 {
+            incidents.add_refusals(Happened::PeerTls, second * SECOND, 20, "unknown address");
+            assert_eq!(warnings(second, &mut incidents), 0, "at {second} s");
+        }
+    }
+
+    (400..530).for_each(|second| incidents.add_refusals(Happened::PeerTls, second * SECOND, 20, "expired"));
+    assert_eq!([530, 540].map(|second| warnings(second, &mut incidents)), [1, 0]);
+    incidents.add(Happened::Restart, (550 * SECOND, 550 * SECOND), "");
+    assert_eq!(warnings(550, &mut incidents), 1);
+}
+
 /// What `why` says 70 s after the events, which end at the second 100.
 fn remembered(events: impl FnOnce(&OutlookRecords)) -> Vec<String> {
     let records = OutlookRecords::default();
@@ -370,7 +389,7 @@ fn the_journal_tells_how_earlier_runs_ended() {
         run(20, Some(None)),
         ["Notice recent-failure: m1 stopped after a fatal error 10 s ago: the disk is full."]
     );
-    assert!(run(30, None)[0].starts_with("Warning recent-restarts: m1 was stopped and restarted 5 times"));
+    assert!(run(30, None)[1].starts_with("Notice recent-restarts: m1 was stopped and restarted 5 times"));
     let crash =
         "Notice recent-crash: m1 restarted after an unclean stop 1.0 s ago: the process was killed, or crashed.";
     assert_eq!(run(4_000, None), [crash]);

@@ -92,6 +92,7 @@ fn only_a_removed_member_that_keeps_calling_is_reported() {
     };
     expect(&calling(5_000), "removed-member", &["ab was removed", "2.0 s ago", "member add"]);
     assert_eq!(calling(4_999), []);
+    assert_eq!([90_000, 600_000].map(|time| calling(time)[0].severity()), [Severity::Notice, Severity::Warning]);
 }
 
 #[test]

@@ -189,6 +189,20 @@ fn a_flapping_member() {
 }
 
 #[test]
+fn clean_restarts_are_no_flapping() {
+    let after = |kind: incident::Kind, now_milliseconds| {
+        let mut reports = cluster(&[1, 1, 1], &[]);
+        contact(&mut reports, 1, 3).disconnections = 4;
+        let incidents = vec![Incident { kind: kind.into(), count: 1, ..Incident::default() }; 4];
+        reports[2].outlook = Some(Outlook { incidents, now_milliseconds, ..Outlook::default() });
+        found(reports)
+    };
+    assert_eq!(after(incident::Kind::Restart, 60_000), []);
+    assert_eq!(after(incident::Kind::Restart, 900_000)[0].cause, "flapping-member");
+    assert_eq!(after(incident::Kind::Crash, 60_000)[0].cause, "flapping-member");
+}
+
+#[test]
 fn lost_packets() {
     let delayed = |delayed_probes: u32, processor_wait_microseconds: u64| {
         let mut reports = cluster(&[1, 1, 1], &[]);
@@ -200,7 +214,9 @@ fn lost_packets() {
         found(reports)
     };
     expect(&delayed(6, 0), "slow-network", &["m3 loses packets", "24 of 60 probes"]);
-    assert_eq!([delayed(1, 0), delayed(6, 30_000_000)], [[], []]);
+    assert_eq!([delayed(1, 0), delayed(1, 30_000_000)], [[], []]);
+    expect(&delayed(6, 30_000_000), "slow-network", &["m3 loses packets", "Processors are busy too"]);
+    assert_eq!([0, 30_000_000].map(|wait| delayed(6, wait)[0].severity()), [Severity::Warning, Severity::Notice]);
 }
 
 #[test]

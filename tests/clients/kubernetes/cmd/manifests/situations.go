@@ -106,8 +106,13 @@ var situations = []struct {
 		[]string{"KvorumDiskIsSlow"},
 	},
 	{
-		"the leader changes every ten minutes",
+		"rollouts hand the leadership over every ten minutes",
 		[]string{`etcd_server_leader_changes_seen_total{instance="a"} 0+0.1x400`},
+		nil,
+	},
+	{
+		"the leader is lost every ten minutes",
+		[]string{`kvorum_recent_incidents{instance="a",kind="leader-change"} 6x400`},
 		[]string{"KvorumLeaderChangesOften"},
 	},
 	{
