@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use self::clients::{CALL_TIMEOUT, Clients};
 use self::cost::{Cost, Outcome};
-use self::schedule::{Event, Round, Target};
+use self::schedule::{Event, Round, Step, Target};
 use self::supervisor::Supervisor;
 use crate::programs::Programs;
 
@@ -70,7 +70,13 @@ fn measure_round(round: &Round, setup: &Setup, supervisor: &mut Supervisor, logs
         if !has_recovered && step.event != Event::MachineReturns {
             break;
         }
-        costs.push(measure_event(step.event, setup, supervisor, &clients).map_err(|error| format!("{step}: {error}"))?);
+        let mut cost =
+            measure_event(step.event, setup, supervisor, &clients).map_err(|error| format!("{step}: {error}"))?;
+        let is_routine = round.steps[..=costs.len()].iter().all(Step::is_routine);
+        if is_routine && cost.outcome == Outcome::Recovered && setup.programs.is_kvorum() {
+            cost.false_alarms = supervisor.warnings()?;
+        }
+        costs.push(cost);
     }
     Ok(costs)
 }
@@ -91,5 +97,5 @@ fn measure_event(event: Event, setup: &Setup, supervisor: &mut Supervisor, clien
     if !has_recovered || !clients.has_any_written_since(staged) || !supervisor.wait_until(Supervisor::all_serve) {
         outcome = Outcome::NeedsCommand;
     }
-    Ok(Cost { clients: clients.losses(began..Instant::now())?, outcome })
+    Ok(Cost { clients: clients.losses(began..Instant::now())?, outcome, false_alarms: Vec::new() })
 }

@@ -49,6 +49,8 @@ pub struct Cost {
     /// In the order of [`CLIENTS`].
     pub clients: [Losses; 2],
     pub outcome: Outcome,
+    /// The warnings of `kvorumctl why`, if the cluster has seen only routine work so far.
+    pub false_alarms: Vec<String>,
 }
 
 /// What an event has cost one program.
@@ -75,6 +77,7 @@ pub enum Criterion {
     /// A figure of the program with this index in [`CLIENTS`].
     Client(usize, Figure),
     Outcome,
+    FalseAlarms,
 }
 
 impl Losses {
@@ -121,11 +124,15 @@ impl Figure {
 impl Criterion {
     pub fn all() -> impl Iterator<Item = Criterion> {
         let figures = (0..CLIENTS.len()).flat_map(|client| Figure::ALL.map(|figure| Criterion::Client(client, figure)));
-        figures.chain([Criterion::Outcome])
+        figures.chain([Criterion::Outcome, Criterion::FalseAlarms])
     }
 
     pub fn is_worse(self, ours: &Cost, theirs: &Cost) -> bool {
-        let Criterion::Client(client, figure) = self else { return ours.outcome > theirs.outcome };
+        let (client, figure) = match self {
+            Criterion::Client(client, figure) => (client, figure),
+            Criterion::Outcome => return ours.outcome > theirs.outcome,
+            Criterion::FalseAlarms => return ours.false_alarms.len() > theirs.false_alarms.len(),
+        };
         let [ours, theirs] = [ours, theirs].map(|cost| cost.clients[client].figure(figure));
         match figure {
             Figure::SecondsWithoutWrites => ours > theirs * NOISE_FACTOR + NOISE_SECONDS,
@@ -177,6 +184,7 @@ mod tests {
             Cost {
                 clients: [Losses::default(), Losses { without_writes, failures, ended_watches, lost_leases }],
                 outcome,
+                false_alarms: Vec::new(),
             }
         };
         let theirs = cost(1_000, 4, 1, 1, Outcome::Refused);
@@ -191,5 +199,6 @@ mod tests {
         assert_eq!(worse(cost(0, 0, 2, 0, Outcome::Recovered)), [Criterion::Client(1, Figure::EndedWatches)]);
         assert_eq!(worse(cost(0, 0, 0, 2, Outcome::Recovered)), [Criterion::Client(1, Figure::LostLeases)]);
         assert_eq!(worse(cost(0, 0, 0, 0, Outcome::NeedsCommand)), [Criterion::Outcome]);
+        assert_eq!(worse(Cost { false_alarms: vec![String::new()], ..Cost::default() }), [Criterion::FalseAlarms]);
     }
 }

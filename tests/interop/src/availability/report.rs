@@ -80,6 +80,7 @@ fn describe(finding: &Finding, comparison: &Comparison) -> String {
         let values = costs.map(|cost| match criterion {
             Criterion::Client(client, figure) => sum(&[cost], client, figure),
             Criterion::Outcome => cost.outcome.to_string(),
+            Criterion::FalseAlarms => format!("{:?}", cost.false_alarms),
         });
         format!("{contender}: {}", values.collect::<Vec<_>>().join(", "))
     };
@@ -108,6 +109,7 @@ impl fmt::Display for Criterion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Criterion::Client(client, figure) => write!(formatter, "{figure} of {}", CLIENTS[*client]),
+            Criterion::FalseAlarms => formatter.write_str("warnings after routine work"),
             Criterion::Outcome => write!(formatter, "outcome"),
         }
     }

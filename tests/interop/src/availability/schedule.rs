@@ -96,6 +96,15 @@ pub struct Round {
     pub steps: Vec<Step>,
 }
 
+impl Step {
+    /// Whether this is planned work on a healthy cluster, after which nothing may warn the operator.
+    pub fn is_routine(&self) -> bool {
+        use Event::{Backup, Grow, MoveLeader, Replace, Restart, Shrink, Upgrade};
+        !self.is_one_down
+            && matches!(self.event, Restart(_) | MoveLeader | Upgrade | Grow | Shrink(_) | Replace | Backup)
+    }
+}
+
 impl Round {
     pub fn of_seed(seed: u64) -> Round {
         let mut random = Random::new(seed);

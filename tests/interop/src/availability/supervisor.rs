@@ -33,6 +33,17 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The causes in `kvorumctl why` that describe the machine or the round's profile, and no event.
+const CAUSES_OF_MACHINE: &[&str] = &[
+    "busy-processor",
+    "hot-prefix",
+    "paused-member",
+    "recent-pause",
+    "slow-disk",
+    "recent-disk-stall",
+    "slow-network",
+];
+
 pub struct Supervisor {
     /// The member whose machine has failed. Meanwhile it is not in the operator's cluster.
     pub missing: Option<Member>,
@@ -121,6 +132,19 @@ impl Supervisor {
             leader.is_some()
         });
         leader.ok_or_else(|| "the members do not agree on a leader".to_owned())
+    }
+
+    /// The findings of `kvorumctl why` that are more than notices. The metrics behind the alerts about incidents and
+    /// reserves follow the same rules.
+    pub fn warnings(&mut self) -> Result<Vec<String>, String> {
+        let Err(output) = self.operator.ctl(&["why", "-w", "json"]) else { return Ok(Vec::new()) };
+        let json = output.find('{').zip(output.rfind('}')).and_then(|(start, end)| output.get(start..=end));
+        let answer: serde_json::Value = json.and_then(|json| serde_json::from_str(json).ok()).ok_or(&output)?;
+
+        let findings = answer["findings"].as_array().into_iter().flatten();
+        let warnings = findings
+            .filter(|one| one["severity"].is_string() && CAUSES_OF_MACHINE.iter().all(|cause| one["cause"] != *cause));
+        Ok(warnings.map(|one| format!("{}: {}", one["cause"], one["summary"])).collect())
     }
 
     /// Asks each member on a new connection. Returns `None` unless all answer.

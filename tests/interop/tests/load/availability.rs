@@ -43,6 +43,15 @@ fn both_clients_see_a_lost_quorum_and_a_restore() {
 }
 
 #[test]
+fn routine_work_raises_no_warning() {
+    let events =
+        [&[Event::Restart(Follower); 3][..], &[Event::MoveLeader, Event::Grow, Event::Shrink(Leader), Event::Replace]];
+    let Some(costs) = measure(Programs::of_workspace(), &events.concat()) else { return };
+    assert_eq!(outcomes(&costs), [Outcome::Recovered; 7], "{costs:#?}");
+    assert!(costs.iter().all(|cost| cost.false_alarms.is_empty()), "{costs:#?}");
+}
+
+#[test]
 fn a_member_that_serves_damaged_data_needs_a_command_and_ends_the_round() {
     let Some(etcd) = tools::or_skip(Programs::of_etcd()) else { return };
     let Some(costs) = measure(etcd, &[Event::Backup, Event::FlippedBit(Follower), Event::Backup]) else { return };
