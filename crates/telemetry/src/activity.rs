@@ -11,12 +11,14 @@ mod key_prefix;
 mod slowest;
 mod thread;
 mod usage;
+mod vitals;
 
 pub use history::ActivitySeries;
 pub use key_prefix::key_prefix;
 pub use slowest::SlowestRequests;
 pub use thread::ThreadActivity;
 pub use usage::{CallNames, Load};
+pub use vitals::ProcessUse;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,7 +26,8 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kvorum_api::kvorumpb::{
-    FutureWatcher, Interval, LaggingWatcher, MemberActivity, MemberReport, Period, Stage, StageTime, WatchingClient,
+    FutureWatcher, Interval, LaggingWatcher, MemberActivity, MemberReport, Period, Stage, StageTime, Vitals,
+    WatchingClient,
 };
 use kvorum_base::clock::MemberTime;
 use parking_lot::Mutex;
@@ -168,16 +171,28 @@ impl Activity {
     /// Writes what happened in the period into the answer, with up to `limit` entries in each list. `unix_now` is the
     /// same moment as `now`, in milliseconds of Unix time.
     pub fn fill(&self, now: MemberTime, unix_now: i64, period: Period, limit: usize, answer: &mut MemberActivity) {
-        let history = match period {
-            Period::Minute => &self.minute,
-            Period::Hour => &self.hour,
-        };
-        history.lock().fill(now, unix_now, limit, answer);
+        self.series(period).lock().fill(now, unix_now, limit, answer);
         answer.connections = self.connections.load(Ordering::Relaxed);
         let mut lagging: Vec<LaggingWatcher> = self.lagging.lock().iter().flatten().cloned().collect();
         lagging.sort_by_key(|watcher| std::cmp::Reverse(watcher.behind));
         lagging.truncate(limit);
         answer.lagging_watchers = lagging;
+    }
+
+    pub fn vitals(&self, now: MemberTime, unix_now: i64, period: Period) -> Vec<Vitals> {
+        self.series(period).lock().vitals(now, unix_now)
+    }
+
+    fn series(&self, period: Period) -> &Mutex<ActivitySeries> {
+        match period {
+            Period::Minute => &self.minute,
+            Period::Hour => &self.hour,
+        }
+    }
+
+    pub fn record_process_use(&self, now: MemberTime, used: &ProcessUse) {
+        self.minute.lock().add_process_use(now, used);
+        self.hour.lock().add_process_use(now, used);
     }
 
     pub fn record_watchers(&self, thread: usize, mut most: Option<WatchingClient>, mut ahead: Option<FutureWatcher>) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvorum_api::kvorumpb::Condition;
 use parking_lot::Mutex;
 
+use crate::activity::ProcessUse;
 use crate::metrics::{Metrics, process};
 
 /// How often the counters are read, and how many such readings are kept: one minute, since the oldest is a reading of
@@ -109,6 +110,15 @@ impl Readings {
 }
 
 impl Reading {
+    /// The processor time since an earlier reading, and the memory now.
+    pub fn process_use_since(&self, earlier: &Self) -> ProcessUse {
+        ProcessUse {
+            milliseconds: self.at_milliseconds.saturating_sub(earlier.at_milliseconds),
+            processor_microseconds: self.processor.of_process.saturating_sub(earlier.processor.of_process),
+            resident_bytes: process::resident_bytes(),
+        }
+    }
+
     /// What the counters are, at this time on the member's clock. The pair is the work of the password threads.
     /// etcd's metric of leader changes is of no use here: it also counts each time that the same leader is found again.
     pub fn now(

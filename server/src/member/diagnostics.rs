@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::{join_all, select_ok};
 use kvorum_api::MemberId;
 use kvorum_api::kvorumpb::{
-    ActivityRequest, ActivityResponse, Condition, Link, MemberActivity, SlowRequest, SlowRequestsRequest,
+    ActivityRequest, ActivityResponse, Condition, Link, MemberActivity, MemberVitals, SlowRequest, SlowRequestsRequest,
     SlowRequestsResponse,
 };
 use kvorum_base::urls::Url;
@@ -72,13 +72,24 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
     answer
 }
 
+/// This member's vitals during the period that the request names.
+pub fn vitals(core: &Core, request: &ActivityRequest) -> MemberVitals {
+    let intervals = core.records.activity.vitals(core.now(), unix_now(), request.period());
+    MemberVitals { member_id: core.config.member_id.0, intervals }
+}
+
 /// Periodically samples the counters from which the member's statistics of the last minute are computed, until the task
 /// is dropped.
 ///
 /// Also passes each result to the outlook, which records incidents for `kvorumctl why`.
 pub async fn watch_condition(core: &Core) {
+    let mut last_reading = None;
     loop {
         let reading = read_counters(core);
+        if let Some(earlier) = last_reading.replace(reading) {
+            core.records.activity.record_process_use(core.now(), &reading.process_use_since(&earlier));
+        }
+
         core.records.readings.add(reading);
         let condition = core.records.readings.since_oldest(&reading);
         let outlook = &core.records.outlook;
@@ -157,6 +168,7 @@ pub async fn answer(core: &Core, method: &str, request: Bytes) -> Option<Vec<u8>
             let requests = slow_requests(core, &SlowRequestsRequest::decode(request).ok()?);
             SlowRequestsResponse { header, requests }.encode_to_vec()
         }
+        "Vitals" => vitals(core, &ActivityRequest::decode(request).ok()?).encode_to_vec(),
         _ => return None,
     })
 }

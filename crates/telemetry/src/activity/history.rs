@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kvorum_api::kvorumpb::{MemberActivity, Period};
+use kvorum_api::kvorumpb::{MemberActivity, Period, Vitals};
 use kvorum_base::clock::MemberTime;
 
 use super::thread::Gathered;
 use super::usage::Usages;
+use super::vitals::ProcessUse;
 
 /// Length of the intervals in milliseconds, and how many complete ones are remembered.
 const fn intervals_of(period: Period) -> (u64, usize) {
@@ -66,6 +67,34 @@ impl ActivitySeries {
         self.advance(now);
         self.current.totals.add(&gathered.totals);
         self.current.usages.add_all(&gathered.usages);
+        self.current.times.add_all(&gathered.times);
+    }
+
+    pub fn add_process_use(&mut self, now: MemberTime, used: &ProcessUse) {
+        self.advance(now);
+        self.current.process.add(used);
+    }
+
+    /// The complete intervals, oldest first, each with the Unix time of its end.
+    fn ended(&self, now: MemberTime, unix_now: i64) -> impl Iterator<Item = (&Gathered, i64)> {
+        let end = move |intervals_later: u64| {
+            let age = self.age_milliseconds(now) + intervals_later * self.interval_milliseconds;
+            unix_now - i64::try_from(age).unwrap_or(i64::MAX)
+        };
+        self.complete.iter().zip((0..self.complete.len() as u64).rev().map(end))
+    }
+
+    pub fn vitals(&mut self, now: MemberTime, unix_now: i64) -> Vec<Vitals> {
+        self.advance(now);
+        let vitals = |(Gathered { totals, times, process, .. }, ended_milliseconds): (&Gathered, i64)| Vitals {
+            ended_milliseconds,
+            milliseconds: self.interval_milliseconds as u32,
+            p99_microseconds: times.p99_microseconds().min(totals.slowest_microseconds),
+            failures: totals.failures,
+            processor_thousandths: process.processor_microseconds.checked_div(process.milliseconds).unwrap_or(0),
+            resident_bytes: process.resident_bytes,
+        };
+        self.ended(now, unix_now).map(vitals).collect()
     }
 
     /// Writes the intervals, and the first names of each kind, into the answer. `unix_now` is the same moment as `now`,
@@ -74,13 +103,8 @@ impl ActivitySeries {
         self.advance(now);
         let length = self.interval_milliseconds;
         let since_began = self.age_milliseconds(now);
-        let ended = |position: usize| {
-            let intervals_later = (self.complete.len() - 1 - position) as u64;
-            unix_now - i64::try_from(since_began + intervals_later * length).unwrap_or(i64::MAX)
-        };
-        let complete = self.complete.iter().enumerate();
         activity.intervals =
-            complete.map(|(position, gathered)| gathered.totals.interval(ended(position), length)).collect();
+            self.ended(now, unix_now).map(|(gathered, end)| gathered.totals.interval(end, length)).collect();
         activity.intervals.push(self.current.totals.interval(unix_now, since_began));
         let complete = self.complete.iter().map(|gathered| &gathered.usages);
         let before = self.usages.get_or_insert_with(|| Usages::sum(complete));
@@ -121,6 +145,21 @@ mod tests {
                 .collect(),
             names,
         )
+    }
+
+    #[test]
+    fn vitals_have_the_average_use_of_processors_and_the_highest_of_memory() {
+        let mut history = ActivitySeries::of(Period::Hour);
+        put(&mut history, 100, "a");
+        for (processor_microseconds, resident_bytes) in [(1_000_000, 900), (4_000_000, 700)] {
+            let used = ProcessUse { milliseconds: 5_000, processor_microseconds, resident_bytes };
+            history.add_process_use(MemberTime::from_millis(200), &used);
+        }
+        let vitals = history.vitals(MemberTime::from_millis(130_000), 130_000);
+        let figures = |one: &Vitals| {
+            (one.ended_milliseconds, one.p99_microseconds, one.processor_thousandths, one.resident_bytes)
+        };
+        assert_eq!(Vec::from_iter(vitals.iter().map(figures)), [(60_000, 10, 500, 900), (120_000, 0, 0, 0)]);
     }
 
     #[test]

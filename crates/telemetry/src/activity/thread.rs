@@ -3,6 +3,7 @@
 use kvorum_base::random::Random;
 
 use super::usage::{CallNames, Load, Usages};
+use super::vitals::{CallTimes, ProcessUse};
 use super::{StageTimes, Totals};
 
 /// Calls of a thread whose details are recorded before it begins to take samples, until the next
@@ -21,6 +22,8 @@ const SAMPLED_BYTES_MAX: u64 = 64 * 1024;
 pub struct Gathered {
     pub totals: Totals,
     pub usages: Usages,
+    pub times: CallTimes,
+    pub process: ProcessUse,
 }
 
 pub struct ThreadActivity {
@@ -70,6 +73,11 @@ impl ThreadActivity {
     pub fn add_details(&mut self, names: &CallNames<'_>, load: &Load, stages: &StageTimes, weight: u64) {
         self.gathered.totals.stages.add_all(stages, weight);
         self.gathered.usages.add(names, load, weight);
+
+        // The messages of streams have no time. A diagnosis waits for dead members, which no application notices.
+        if load.microseconds > 0 && !names.method.path().starts_with("/kvorumpb.Diagnostics/") {
+            self.gathered.times.add(load.microseconds, weight);
+        }
     }
 
     /// Takes what was counted; `None` if nothing was.

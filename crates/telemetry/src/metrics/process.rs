@@ -33,6 +33,10 @@ pub fn processor_microseconds() -> u64 {
     Status::read().map_or(0, |status| (status.cpu_seconds * 1e6) as u64)
 }
 
+pub fn resident_bytes() -> u64 {
+    Status::read().map_or(0, |status| status.resident_bytes as u64)
+}
+
 /// How long the threads of this process were ready to run, but had no processor.
 pub fn processor_wait_microseconds() -> u64 {
     let Ok(threads) = fs::read_dir("/proc/self/task") else { return 0 };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kvorum_api::kvorumpb::{
     ActivityRequest, ActivityResponse, DiagnoseRequest, DiagnoseResponse, ExamineRequest, ExamineResponse,
-    MemberActivity, MemberReport, ReportRequest, ReportResponse, SlowRequest, SlowRequestsRequest,
+    MemberActivity, MemberReport, MemberVitals, ReportRequest, ReportResponse, SlowRequest, SlowRequestsRequest,
     SlowRequestsResponse,
 };
 use kvorum_api::{Code, GrpcMethod};
@@ -67,6 +67,10 @@ impl Diagnostics<'_> {
 
     pub async fn report(&self, message: Bytes) -> Result<Bytes, Status> {
         let request: ReportRequest = decode(&message)?;
+        if let Some(wanted) = request.vitals {
+            return Box::pin(self.vitals(&wanted, &message)).await;
+        }
+
         let wants_leader = request.of_leader && !self.may_have_old_users();
         let make = async {
             let of_leader = if wants_leader { reports::of_other_leader(self.core, self.dialer).await } else { None };
@@ -80,6 +84,19 @@ impl Diagnostics<'_> {
             Ok(frame_of(&ReportResponse { header, reports, settings, metrics, vitals: Vec::new() }))
         };
         self.answers.get(wants_leader.then_some((GrpcMethod::Report, &message)), Box::pin(make)).await
+    }
+
+    async fn vitals(&self, request: &ActivityRequest, message: &Bytes) -> Result<Bytes, Status> {
+        let shows_others = !self.may_have_old_users();
+        let make = async {
+            let mut vitals = vec![diagnostics::vitals(self.core, request)];
+            if shows_others {
+                let answers = diagnostics::ask_others::<MemberVitals>(self.core, self.dialer, "Vitals", request).await;
+                vitals.extend(answers.into_iter().filter_map(|(_, answer)| answer.ok()));
+            }
+            Ok(frame_of(&ReportResponse { header: self.core.current_header(), vitals, ..ReportResponse::default() }))
+        };
+        self.answers.get(shows_others.then_some((GrpcMethod::Report, message)), make).await
     }
 
     async fn examination(&self, mut request: ExamineRequest) -> Result<ExamineResponse, Status> {
