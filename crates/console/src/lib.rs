@@ -39,9 +39,40 @@ impl File {
     }
 }
 
+/// Copies a file without the spaces at the beginning of its lines, and returns the length of the copy. So no string in
+/// a script may depend on such spaces.
+const fn copy_unindented(file: &[u8], copy: &mut [u8]) -> usize {
+    let (mut read, mut written) = (0, 0);
+    let mut is_indentation = true;
+    while read < file.len() {
+        let byte = file[read];
+        if !is_indentation || byte != b' ' {
+            copy[written] = byte;
+            written += 1;
+            is_indentation = byte == b'\n';
+        }
+        read += 1;
+    }
+    written
+}
+
+/// The text of a file of the page. The compiler removes its indentation, which is a twentieth of the page.
+macro_rules! unindented {
+    ($name:literal) => {{
+        const FILE: &[u8] = include_bytes!(concat!("page/", $name));
+        const LENGTH: usize = copy_unindented(FILE, &mut [0; FILE.len()]);
+        static COPY: [u8; LENGTH] = {
+            let mut copy = [0; LENGTH];
+            copy_unindented(FILE, &mut copy);
+            copy
+        };
+        std::str::from_utf8(&COPY).expect("the files are UTF-8")
+    }};
+}
+
 macro_rules! files {
     ($($content_type:ident $name:literal,)*) => {
-        LazyLock::new(|| vec![$(File::new($name, $content_type, include_str!(concat!("page/", $name))),)*])
+        LazyLock::new(|| vec![$(File::new($name, $content_type, unindented!($name)),)*])
     };
 }
 
