@@ -252,8 +252,12 @@ async function opensWithTheLatestFacts(page) {
   await changeReplies(page, "diagnostics/examine", (reply) => (reply.findings = []));
   await visit(page, "now");
   await sentence.getByText("Nothing is wrong").waitFor();
+  await changeReplies(page, "diagnostics/examine", (reply) => {
+    reply.findings = [];
+    reply.members[2].unavailable = "refused";
+  });
   await changeReplies(page, "diagnostics/activity", ({ members }) => {
-    members[2].unavailable = "refused";
+    members.find(({ member_name }) => member_name === "infra-3").unavailable = "refused";
     Object.assign(members[0], { db_size: "3000000", db_size_in_use: "1000000", db_size_quota: "2000000" });
     members[0].keys = [{ name: "spaced ", microseconds: 1e12 }];
   });
@@ -283,7 +287,7 @@ async function showsHealthOnEveryScreen(page) {
 
 async function showsTheArchive(page) {
   const archive = { summary: "Lag: 12 s." };
-  await changeReplies(page, "diagnostics/report", ({ reports }) => (reports[0].archive = archive));
+  await changeReplies(page, "diagnostics/report", ({ reports }) => reports && (reports[0].archive = archive));
   await visit(page, "now");
   await page.locator(".state.bad").getByText("Lag: 12 s.").waitFor();
   await page.unrouteAll({ behavior: "wait" });

@@ -1,4 +1,4 @@
-// A chart of a few values over time, as stacked areas.
+// A chart of a few values over time, as stacked areas or as lines.
 
 import { h, replace, svg } from "./dom.js";
 import { clock } from "./format.js";
@@ -8,8 +8,11 @@ const HEIGHT = 100;
 /**
  * Returns an element with a method `update(points)`. A point is `{ time, values }`, oldest first; `values` has one number
  * for each of `series`, which are `{ name, class, title }`. The legend shows the newest values, or those under the pointer.
+ * Lines may have `null` for a missing value, and `update` may get new series.
  */
-export function chart(title, format, series) {
+export function chart(title, format, series, isStacked = true) {
+  const combine = isStacked ? add : (values) => Math.max(0, ...values);
+  const text = (value) => (value === null ? "–" : format(value));
   const picture = svg("svg", { viewBox: `0 0 1 ${HEIGHT}`, preserveAspectRatio: "none", role: "img" });
   const legend = h("ul", { class: "legend" });
   const [top, begin, end, total] = ["top", "begin", "end", "total"].map((name) => h("span", { class: name }));
@@ -29,7 +32,7 @@ export function chart(title, format, series) {
   const describe = () => {
     const point = points[pointed ?? points.length - 1];
     if (!point) return replace(legend);
-    const sum = add(point.values);
+    const sum = combine(point.values);
     total.textContent = format(sum);
     end.textContent = clock(point.time);
     mark.hidden = pointed === null;
@@ -39,9 +42,9 @@ export function chart(title, format, series) {
       legend,
       series.length > 1 &&
         shown
-          .filter(({ value }, index) => value > 0 || points.some((each) => each.values[index] > 0))
+          .filter(({ value }, index) => !isStacked || value > 0 || points.some((each) => each.values[index] > 0))
           .map((one) =>
-            h("li", { title: one.title }, h("i", { class: one.class }), one.name, " ", h("b", {}, format(one.value))),
+            h("li", { title: one.title }, h("i", { class: one.class }), one.name, " ", h("b", {}, text(one.value))),
           ),
     );
   };
@@ -56,14 +59,16 @@ export function chart(title, format, series) {
     describe();
   });
 
-  figure.update = (updated) => {
+  figure.update = (updated, named = series) => {
+    series = named;
     points = updated;
     if (pointed >= points.length) pointed = null;
-    const highest = Math.max(...points.map(({ values }) => add(values)), 0);
+    const highest = Math.max(...points.map(({ values }) => combine(values)), 0);
     const limit = niceLimit(highest);
     picture.setAttribute("viewBox", `0 0 ${Math.max(1, points.length - 1)} ${HEIGHT}`);
-    picture.setAttribute("aria-label", `${title}: ${format(add(points.at(-1)?.values ?? []))} now, at most ${format(highest)}`);
-    replace(picture, areas(points, series, limit));
+    const newest = combine(points.at(-1)?.values ?? []);
+    picture.setAttribute("aria-label", `${title}: ${format(newest)} now, at most ${format(highest)}`);
+    replace(picture, (isStacked ? areas : lines)(points, series, limit));
     top.textContent = highest > 0 ? format(limit) : "";
     begin.textContent = points.length ? clock(points[0].time) : "";
     describe();
@@ -90,5 +95,15 @@ function areas(points, series, limit) {
     const lower = below.map((value, x) => `${x},${y(value)}`).reverse();
     below = above;
     return svg("polygon", { class: one.class, points: [...upper, ...lower].join(" ") });
+  });
+}
+
+/** One line for each series, with gaps. A value between two gaps is a dot. */
+function lines(points, series, limit) {
+  return series.map((one, index) => {
+    const values = points.map((point) => point.values[index]);
+    const y = (value) => (HEIGHT * (1 - value / limit)).toFixed(2);
+    const step = (value, x) => (value === null ? "" : `${values[x - 1] == null ? "M" : "L"}${x} ${y(value)}h0`);
+    return svg("path", { class: one.class, d: values.map(step).join("") });
   });
 }

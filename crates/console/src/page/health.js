@@ -20,7 +20,8 @@ const hasDiagnosis = () => session.isRoot && session.hasDiagnostics;
  */
 export async function readDiagnosis(signal) {
   if (!hasDiagnosis()) return null;
-  const sent = send("diagnostics/examine", { accept_recent: true }, {}, AbortSignal.any([signal, AbortSignal.timeout(10_000)]));
+  const request = { accept_recent: true, lists_each_member: true };
+  const sent = send("diagnostics/examine", request, {}, AbortSignal.any([signal, AbortSignal.timeout(10_000)]));
   return sent.then((response) => (response.ok ? response.json() : null)).catch(() => null);
 }
 

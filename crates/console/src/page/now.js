@@ -4,15 +4,17 @@ import { alarmsOf, call, session } from "./api.js";
 import { describeRange, fromText, printable } from "./bytes.js";
 import { chart } from "./chart.js";
 import { alertBox, h, panel, replace, table, waiting } from "./dom.js";
+import { showFindings, withCode } from "./findings.js";
 import { clock, identifier, integer, microseconds, number, rate, seconds, size } from "./format.js";
-import { stateOf } from "./health.js";
+import { readDiagnosis, stateOf } from "./health.js";
 import { poll } from "./poll.js";
 import { showReach } from "./reach.js";
 import { stageBar, stageClass, stageOf, stages } from "./stages.js";
+import { remembering, vitalCharts } from "./vitals.js";
 
 /** As long as an interval of the charts. */
 const POLL_MILLISECONDS = 5000;
-/** The diagnosis and the slow requests change less often than the charts. */
+/** In a healthy cluster, the diagnosis and the slow requests change less often than the charts. */
 const POLLS_PER_DIAGNOSIS = 3;
 const USAGES_SHOWN = 6;
 
@@ -26,9 +28,12 @@ export function showNow(main, rest, signal) {
     try {
       await update();
       replace(problem);
+      content.className = "";
     } catch (error) {
       if (signal.aborted) return;
-      replace(problem, alertBox(error.message));
+      const note = content.querySelector(".panel") && h("p", { class: "message" }, withCode(OUTDATED));
+      replace(problem, alertBox(error.message), note);
+      content.className = "outdated";
       // It may no longer be true.
       content.querySelector(".verdict")?.remove();
     }
@@ -50,22 +55,38 @@ function showActivity(content, period, signal) {
     { name: "received", class: "received" },
     { name: "sent", class: "sent" },
   ]);
+  const span = period === "HOUR" ? 3_600_000 : 60_000;
+  const vitals = vitalCharts(span);
+  const withPast = remembering(span);
+  const ask = (method, request = { accept_recent: true }) => call(`diagnostics/${method}`, request, { signal });
+  const examine = () =>
+    Promise.all([
+      // Members of older versions have only the second method.
+      ask("examine").catch(() => ask("diagnose")),
+      ask("slow-requests"),
+      ask("report", { of_leader: true }).catch(() => ({})),
+    ]);
   let polls = 0;
   let lastDiagnosis;
+  let findingsOfEach;
   return async () => {
-    const asked = [call("diagnostics/activity", { period, accept_recent: true }, { signal })];
-    if (polls++ % POLLS_PER_DIAGNOSIS === 0) {
-      const recent = { accept_recent: true };
-      // Members of older versions have only the second method.
-      const diagnose = (method) => call(`diagnostics/${method}`, recent, { signal });
-      const diagnosis = diagnose("examine").catch(() => diagnose("diagnose"));
-      const ofLeader = call("diagnostics/report", { of_leader: true }, { signal }).catch(() => ({}));
-      asked.push(diagnosis, call("diagnostics/slow-requests", recent, { signal }), ofLeader);
+    const isCritical = lastDiagnosis?.findings?.some(({ severity }) => severity === "CRITICAL");
+    const [{ members: active = [] }, report, due] = await Promise.all([
+      ask("activity", { period, accept_recent: true }),
+      ask("report", { vitals: { period } }).catch(() => ({})),
+      (polls++ % POLLS_PER_DIAGNOSIS === 0 || isCritical) && examine(),
+    ]);
+    const hasChanged = !lastDiagnosis || places(active) !== places(lastDiagnosis.members ?? active);
+    const [diagnosis, requestsOfDay, ofLeader] = due || (hasChanged ? await examine() : []);
+    if (diagnosis) {
+      lastDiagnosis = diagnosis;
+      const mayBeMerged = diagnosis.findings?.some(({ severity, member_id }) => severity && member_id);
+      findingsOfEach = ((mayBeMerged && (await readDiagnosis(signal))) || diagnosis).findings;
     }
-    const [activity, diagnosis, requestsOfDay, ofLeader] = await Promise.all(asked);
-    const all = (activity.members ?? []).map((member) => (member.unavailable ? member : { ...zeros, ...member }));
-    replace(members, panel("Members", memberTable(all, all[0].alarms ?? [], (diagnosis ?? lastDiagnosis)?.findings)));
-    const intervals = sumIntervals(all);
+    const all = withPlaces(active, lastDiagnosis.members);
+    replace(members, panel("Members", memberTable(all, active[0]?.alarms ?? [], findingsOfEach)));
+    vitals.update(report.vitals ?? [], all);
+    const intervals = sumIntervals(withPast(active));
     requests.update(intervals.map(({ time, callsPerSecond }) => ({ time, values: [callsPerSecond] })));
     times.update(
       intervals.map(({ time, calls, stageTimes }) => ({
@@ -77,8 +98,9 @@ function showActivity(content, period, signal) {
     replace(usage, usageTables(all));
     replace(lagging, laggingWatchers(all));
     if (diagnosis) {
-      lastDiagnosis = diagnosis;
-      replace(findings, showFindings(diagnosis, all));
+      // A new list would end the selection of a command.
+      const list = showFindings(diagnosis.findings ?? [], (id) => nameOf(all, id));
+      if (list.textContent !== findings.textContent) replace(findings, list);
       showScope(scope, diagnosis);
       const { summary, is_sound } = ofLeader.reports?.[0].archive ?? {};
       replace(archive, summary && panel("Archive", h("p", { class: is_sound ? "state good" : "state bad" }, summary)));
@@ -96,6 +118,7 @@ function showActivity(content, period, signal) {
         archive,
         reach,
         periods(period),
+        vitals,
         h("div", { class: "charts" }, requests, times, traffic),
         usage,
         slow,
@@ -108,6 +131,18 @@ function showActivity(content, period, signal) {
 /** The gateway leaves out numbers that are 0. */
 const zeros = { revision: 0, db_size: 0, connections: 0, watchers: 0, uptime_seconds: 0 };
 
+/** Who answers and follows whom, for comparisons. */
+const places = (members) =>
+  String(members.map(({ member_id, unavailable, leader }) => [member_id, !unavailable, leader]).sort());
+
+/** The members' figures, with their states from the diagnosis. So all views agree with the findings. */
+function withPlaces(active, views = active) {
+  return views.map((view) => {
+    const own = !view.unavailable && active.find((one) => one.member_id === view.member_id && !one.unavailable);
+    return { ...(own && { ...zeros, ...own }), member_name: view.name, leader: 0, ...view };
+  });
+}
+
 const periods = (current) =>
   h(
     "nav",
@@ -116,6 +151,7 @@ const periods = (current) =>
     h("a", { href: "#/now/hour", "aria-current": current === "HOUR" && "true" }, "Last hour"),
   );
 
+const OUTDATED = "What follows is out of date. Open the console of another member, or run `kvorumctl why`.";
 const ROOT_ONLY = "Load, slow requests and the diagnosis name keys and users, so only users with the role `root` see them.";
 const ETCD =
   "The member that answers runs etcd. Load, slow requests and the diagnosis need Kvorum; all other screens work. " +
@@ -172,13 +208,13 @@ function memberTable(members, alarms, findings) {
   );
 }
 
-function state({ unavailable, has_no_diagnostics, member_id, leader, is_learner, alarms, version }, findings) {
+function state({ unavailable, has_no_diagnostics, member_id, leader, is_learner, alarms, version, term }, findings) {
   if (has_no_diagnostics) return h("span", { class: "state" }, "answers");
   if (unavailable) return h("span", { class: "state bad", title: unavailable }, `no answer: ${unavailable}`);
   if (alarms.length) return h("span", { class: "state bad" }, alarms.map(({ alarm }) => `alarm ${alarm}`).join(", "));
   if (!number(leader)) return h("span", { class: "state bad" }, "no leader");
   const role = is_learner ? "learner" : member_id === leader ? "leader" : "follower";
-  return stateOf(member_id, role, !!version, { findings });
+  return stateOf(member_id, role, !!(version ?? term), { findings });
 }
 
 /** How much of its quota the database uses. etcd's quota also counts free space. */
@@ -284,8 +320,6 @@ function sumUsage(usages) {
 
 const nameOf = (members, id) => members.find((member) => member.member_id === id)?.member_name || identifier(id);
 
-const severities = { CRITICAL: ["bad", "Critical"], WARNING: ["warn", "Warning"], NOTICE: ["note", "Notice"] };
-
 /** "Nothing is wrong" covers only what was checked. */
 function showScope(scope, { findings = [], summary = "", checked, not_checked }) {
   scope.hidden = findings.length > 0 || !checked;
@@ -299,12 +333,14 @@ const verdict = (kind, judgement, facts) => h("p", { class: `verdict message ${k
 const leadership = (members, leader) => (number(leader) ? `${nameOf(members, leader)} leads` : "there is no leader");
 
 function clusterVerdict({ findings = [] }, members) {
-  const answering = members.filter(({ unavailable }) => !unavailable);
-  const { leader } = answering.find(({ leader }) => number(leader)) ?? {};
+  const answering = members.filter(({ unavailable, has_no_diagnostics }) => !unavailable || has_no_diagnostics);
+  // A member that is cut off may still name the leader of an earlier term.
+  const following = answering.filter(({ leader }) => number(leader)).sort((a, b) => number(b.term) - number(a.term));
+  const leader = findings.some(({ cause }) => cause === "no-leader") ? 0 : following[0]?.leader;
   const count = members.length === 1 ? "the only member answers" : `${answering.length} of ${members.length} members answer`;
   const facts = `${count}, and ${leadership(members, leader)}`;
   const problems = findings.filter(({ severity = "NOTICE" }) => severity !== "NOTICE");
-  // The diagnosis is older than the members' answers, and waits some seconds before it names a cause.
+  // The diagnosis waits some seconds before it names a cause.
   const isWhole = answering.length === members.length && number(leader) > 0;
   if (problems.length === 0)
     return isWhole ? verdict("good", "Nothing is wrong", facts) : verdict("warn", "Something may be wrong", facts);
@@ -319,32 +355,6 @@ function memberVerdict(status, members) {
   if (alarmsOf(status).length > 0) return verdict("bad", `${name} reports an alarm`, facts);
   return verdict(number(status.leader) ? "good" : "bad", `${name} answers`, facts);
 }
-
-function showFindings({ findings = [] }, members) {
-  return (
-    findings.length > 0 &&
-    h(
-      "ul",
-      { class: "findings" },
-      findings.map(({ severity = "NOTICE", cause, summary, advice, member_id }) =>
-        h(
-          "li",
-          { class: `message ${severities[severity][0]}`, "data-cause": cause },
-          h("b", {}, severities[severity][1], aboutWhom(summary, number(member_id) > 0 && nameOf(members, member_id))),
-          " ",
-          summary,
-          " ",
-          h("span", { class: "quiet" }, withCode(advice)),
-        ),
-      ),
-    )
-  );
-}
-
-const aboutWhom = (summary, name) => name && !summary.includes(name) && ` · ${name}`;
-
-/** Text with commands between backquotes. */
-const withCode = (text) => text.split("`").map((part, index) => (index % 2 === 1 ? h("code", {}, part) : part));
 
 function slowRequests(requests, members) {
   if (requests.length === 0) return null;

@@ -5,7 +5,7 @@ import { h, panel, svg } from "./dom.js";
 /**
  * @typedef {{ member_id: string, failure?: string }} Contact
  * @typedef {{ member_id: string, name: string, is_learner?: boolean, unavailable?: string, has_no_diagnostics?: boolean,
- *   leader?: string, term?: string, contacts?: Contact[] }} Member
+ *   leader?: string, contacts?: Contact[] }} Member
  * @typedef {Member & { x: number, y: number }} Placed
  */
 
@@ -48,13 +48,13 @@ function role({ member_id, unavailable, has_no_diagnostics, leader, is_learner }
  * @param {Member} member
  * @param {Member[]} members
  */
-function describe({ member_id, unavailable, has_no_diagnostics, leader, term = "0", contacts = [] }, members) {
+function describe({ member_id, unavailable, has_no_diagnostics, leader, contacts = [] }, members) {
   /** @param {string} id */
   const nameOf = (id) => members.find((other) => other.member_id === id)?.name ?? "an unknown member";
   if (unavailable) return `${has_no_diagnostics ? "cannot tell" : "does not answer"}: ${unavailable}`;
   const place = !leader ? "has no leader" : leader === member_id ? "leads" : `follows ${nameOf(leader)}`;
   const failing = contacts.filter(({ failure }) => failure).map((to) => `cannot reach ${nameOf(to.member_id)} (${to.failure})`);
-  return [`${place} in term ${term}`, ...(failing.length || !contacts.length ? failing : ["reaches all"])].join("; ");
+  return [place, ...(failing.length || !contacts.length ? failing : ["reaches all"])].join("; ");
 }
 
 /** @param {Placed} member */

@@ -41,6 +41,25 @@ async fn people_use_the_console() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn people_use_the_console_in_an_outage() {
+    let Some(browser) = tools::or_skip(tools::browser()) else { return };
+    let mut cluster = Cluster::bootstrap(&[&Program::new("infra", &tools::kvorum()); 3], &["--auto-repair"]).await;
+    let pictures = Folder::new();
+    let mut visit = visit(&browser, "outage.mjs", &cluster.urls()[0], pictures.path());
+    let visit = tokio::task::spawn_blocking(move || tools::run(&mut visit));
+
+    while !visit.is_finished() && cluster.client(0).get("watching").await.is_none() {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    }
+    cluster.members[1..].iter_mut().for_each(Member::kill);
+    for member in &mut cluster.members[1..] {
+        std::fs::remove_dir_all(member.folder().join("data")).expect("it exists");
+        member.launch().expect("the member starts");
+    }
+    visit.await.expect("no panic").unwrap_or_else(|error| panic!("{error}"));
+}
+
 #[test]
 fn people_use_the_console_of_the_tool_on_etcd() {
     let Some(browser) = tools::or_skip(tools::browser()) else { return };
