@@ -2,6 +2,8 @@
 //!
 //! The logger records every one, whatever `--log-level` is, so a new warning needs no rule to reach the diagnosis. A
 //! line stays out only if it has the field [`OPT_OUT`].
+//!
+//! Members that run inside one program report each other's lines, and none if the program has its own subscriber.
 
 use std::time::{Duration, Instant};
 
