@@ -6,6 +6,9 @@
 //! answers here, the server starts with `--wait-for-founders`. Should the cluster turn out to exist, the server waits,
 //! and a second process of this command makes the place for it.
 //!
+//! A server with `--auto-repair` also starts if its cluster has no quorum, because only the server can tell the
+//! survivors that its disk is empty.
+//!
 //! It never changes or deletes data, and removes only a member at its own peer URLs that runs nowhere.
 
 mod config_file;
@@ -96,6 +99,11 @@ struct Local<'a> {
 }
 
 impl Local<'_> {
+    /// Whether the server can wait for a quorum without data. A configuration file could make it found a cluster.
+    fn may_wait_in_server(&self) -> bool {
+        self.repairs_itself && self.config_file.is_none()
+    }
+
     /// The name and the peer URL in each entry of `--founders`.
     fn founders(&self) -> impl Iterator<Item = (&str, &str)> {
         let entries = self.founders.split(',').filter(|entry| !entry.is_empty());
@@ -201,7 +209,10 @@ async fn prepare<'a>(
     let mut added_at = None;
     let step = async |roster: &Roster| {
         let has_served = roster.members.iter().any(|member| !member.client_urls.is_empty());
-        if local.founders.is_empty() || has_served {
+        let lost = at_urls(roster, &local.peer_urls).filter(|member| member.name == local.name);
+        if let Some(lost) = lost.filter(|_| has_served && local.may_wait_in_server() && !roster.has_quorum()) {
+            Ok(Start::Join(initial_cluster(local.name, MemberId(lost.id), &roster.members)))
+        } else if local.founders.is_empty() || has_served {
             let start = make_place(settings, roster, local).await?;
             // The certificate with which to ask is known only from flags.
             if matches!(start, Start::Join(_))

@@ -89,6 +89,28 @@ async fn nothing_starts_or_changes_in_doubt(program: Program) {
     site.run(&founding).check(0, &["--initial-cluster=a=b --initial-cluster-state=new"]);
 }
 
+#[tokio::test]
+#[ignore = "long"]
+async fn without_a_quorum_a_server_that_repairs_itself_does_the_waiting() {
+    let mut site = Site::start(&Program::new("m", &tools::kvorum()), 3, &[]).await;
+    site.cluster.client(0).put("key", "value").await;
+    site.cluster.agree().await;
+    let start = start_line(&site, &site.cluster.members[2]);
+    let line = format!("{start} -- {} --auto-repair", tools::kvorum().display());
+    let [_, down, empty] = &mut site.cluster.members[..] else { unreachable!("there are three") };
+    down.kill();
+    empty.kill();
+
+    std::fs::remove_dir_all(empty.folder().join("data")).expect("the member has data");
+    empty.set_program(&tools::kvorumctl(), &line.split(' ').collect::<Vec<_>>());
+    empty.launch().expect("the tool starts");
+    empty.until_logged(r#""--initial-cluster-state=existing""#).await;
+
+    down.restart().expect("the quorum returns");
+    site.run("member wait-ready m-3").check(0, &[]);
+    assert_eq!(site.cluster.client(2).get("key").await.as_deref(), Some("value"));
+}
+
 /// The member without data starts first, so `member start` finds no cluster, and leaves the decision to the server.
 #[test]
 #[ignore = "long"]
