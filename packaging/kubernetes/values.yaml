@@ -7,11 +7,12 @@ image:
 imagePullPolicy: ""
 imagePullSecrets: []
 
-# 1, 3 or 5.
+# 1, 3 or 5. Each needs a node, so set 1 for a trial on one node.
 members: 3
 
 # Only for tools that render the chart without asking the cluster, such as `helm template` and Argo CD. After the first
-# start, set it to `members`: it tells that a cluster exists. When you change `members`, it is the old number.
+# start, set it to `members`: it tells that a cluster exists. When you change `members`, it is the old number until
+# `kvorumctl member list` shows the new one.
 previousMembers: 0
 
 # Upgrade although so many members are down that the restart of another costs the quorum.
@@ -115,7 +116,7 @@ alerts:
   # Those by which your Prometheus selects such objects.
   labels: {}
 
-# Further flags of the server (docs/reference/flags.md), and variables and files for it.
+# Further flags of the server (docs/reference/flags.md), and variables and files for it. They replace the chart's defaults.
 extraFlags: []
 extraEnv: []
 extraEnvFrom: []
@@ -140,7 +141,7 @@ startupProbe: {}
 livenessProbe: {}
 readinessProbe: {}
 
-# Set it to false only for a trial on fewer nodes than members. The rule is added to `affinity`.
+# Set it to false, at the installation, only for a trial on fewer nodes than members. The rule is added to `affinity`.
 oneMemberPerNode: true
 affinity: {}
 # Empty: the members are spread over zones where possible.

@@ -62,7 +62,7 @@
      to put that over an earlier one. It does so because these secrets are immutable, and have another type than those
      that `helm install` creates. */}}
 {{- define "kvorum.secret" -}}
-{{- $isClusterAsked := lookup "v1" "Service" (include "kvorum.namespace" .chart) "" }}
+{{- $isClusterAsked := include "kvorum.isClusterAsked" .chart }}
 {{- $annotations := merge (dict "argocd.argoproj.io/sync-options" "Prune=false,Delete=false") .annotations }}
 ---
 apiVersion: v1

@@ -1,10 +1,10 @@
 {{/* What the pods of the members and of the jobs have in common. */}}
 
-{{/* The `metadata` of a pod. It takes `chart`, and the `labels` that identify the pod. */}}
+{{/* The `metadata` of a pod. It takes `chart` and the `labels` that identify the pod, and may take `annotations`. */}}
 {{- define "kvorum.podMetadata" -}}
 {{- $values := .chart.Values -}}
 labels: {{ include "kvorum.texts" (list .labels $values.podLabels $values.commonLabels) }}
-{{- with include "kvorum.texts" (list $values.podAnnotations $values.commonAnnotations) | fromJson }}
+{{- with include "kvorum.texts" (list .annotations $values.podAnnotations $values.commonAnnotations) | fromJson }}
 annotations: {{ toJson . }}
 {{- end }}
 {{- end }}
@@ -71,4 +71,12 @@ spec:
       volumeMounts: {{- include "kvorum.rootMounts" . | default "[]" | indent 8 }}
   volumes: {{- include "kvorum.rootVolumes" . | default "[]" | indent 4 }}
 {{- end }}
+{{- end }}
+
+{{/* The `metadata` of a job that Helm does not delete. It takes what `kvorum.metadata` takes, and the job's `template`.
+     A job cannot be changed, so another template gives another name, of at most 63 characters. */}}
+{{- define "kvorum.jobMetadata" -}}
+{{- $prefix := include "kvorum.fullname" .chart | trunc (sub 54 (len .suffix) | int) }}
+{{- $name := printf "%s%s-%s" $prefix .suffix (sha256sum .template | trunc 8) }}
+{{- set (include "kvorum.metadata" . | fromYaml) "name" $name | toYaml }}
 {{- end }}

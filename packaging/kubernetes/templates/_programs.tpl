@@ -12,7 +12,8 @@
 {{- end }}
 
 {{- define "kvorum.isInstalledWithNewFlags" -}}
-{{ if has "--auto-repair" ((include "kvorum.installedContainer" . | fromJson).command | default list) }}true{{ end }}
+{{- $command := (include "kvorum.installedContainer" . | fromJson).command | default list }}
+{{- if or (has "--auto-repair" $command) (has "--require-auth" $command) }}true{{ end }}
 {{- end }}
 
 {{/* Whether the installed members have started with the flags, which proves that their programs are newer. */}}
@@ -44,16 +45,13 @@
 {{- end }}
 {{- end }}
 
-{{/* The variables that stand for those flags, as JSON. Empty if the members get the flags. */}}
-{{- define "kvorum.newVariables" -}}
+{{/* The variables that stand for the flags of `auth`, as JSON. Empty if the members get the flags. */}}
+{{- define "kvorum.authVariables" -}}
 {{- $variables := dict }}
-{{- if not (include "kvorum.takesNewFlags" .) }}
-  {{- $_ := set $variables "KVORUM_AUTO_REPAIR" "true" }}
-  {{- if .Values.auth.enabled }}
-    {{- $_ := set $variables "KVORUM_REQUIRE_AUTH" "true" }}
-    {{- if include "kvorum.mountsPassword" . }}
-      {{- $_ := set $variables "KVORUM_ROOT_PASSWORD_FILE" (include "kvorum.passwordFile" .) }}
-    {{- end }}
+{{- if and .Values.auth.enabled (not (include "kvorum.takesNewFlags" .)) }}
+  {{- $_ := set $variables "KVORUM_REQUIRE_AUTH" "true" }}
+  {{- if include "kvorum.mountsPassword" . }}
+    {{- $_ := set $variables "KVORUM_ROOT_PASSWORD_FILE" (include "kvorum.passwordFile" .) }}
   {{- end }}
 {{- end }}
 {{- toJson $variables }}

@@ -1,5 +1,5 @@
-{{/* Doubtful values that the chart accepts, because an earlier chart did. Each warning is one line. NOTES.txt prints
-     them, and cluster.yaml has them as comments, because `helm template` prints no notes. */}}
+{{/* Doubtful values that the chart accepts, and steps that remain for the user. Each warning is one line. NOTES.txt
+     prints them, and cluster.yaml has them as comments, because `helm template` prints no notes. */}}
 {{- define "kvorum.warnings" -}}
 {{- $name := include "kvorum.fullname" . }}
 {{- if and .Values.auth.rootPasswordSecret (not .Values.auth.enabled) }}
@@ -27,11 +27,26 @@ WARNING: the secret {{ .Values.auth.rootPasswordSecret }} of auth.rootPasswordSe
 {{- if include "kvorum.hasSomeClaims" . }}
 WARNING: only some members have a claim, so no new cluster is founded. If the claims are empty, uninstall, delete them, and install again.
 {{- end }}
-{{- $variables := include "kvorum.newVariables" . | fromJson }}
-{{- range .Values.extraEnv }}
-  {{- if hasKey $variables (toString .name) }}
-WARNING: {{ .name }} in extraEnv is ignored, because the chart has this setting. Only extraFlags overrides it.
+{{- if and .Values.tls.enabled (eq (toString .Values.tls.source) "helm") (not (include "kvorum.isClusterAsked" .)) }}
+WARNING: each rendering has a new certificate authority. After the first start, set tls.source=existing and previousMembers={{ .Values.members }}.
+{{- end }}
+{{- if ne (include "kvorum.replicas" . | int) (int .Values.members) }}
+WARNING: all pods stay while a job removes the surplus members. Once `kvorumctl member list` shows only {{ $name }}-0, set previousMembers=1 and apply again.
+{{- end }}
+
+{{- $settings := include "kvorum.userSettings" . | fromJson }}
+{{- range list "KVORUM_REQUIRE_AUTH" (and (include "kvorum.mountsPassword" .) "KVORUM_ROOT_PASSWORD_FILE") }}
+  {{- if and $.Values.auth.enabled (hasKey $settings .) }}
+WARNING: {{ . }} in extraEnv is ignored, because you have set auth.enabled.
   {{- end }}
+{{- end }}
+{{- range include "kvorum.identityFlags" . | fromYamlArray }}
+  {{- if hasKey $settings (include "kvorum.variableOf" .) }}
+WARNING: {{ . }} in extraFlags is ignored, because the chart finds the members and their data by it.
+  {{- end }}
+{{- end }}
+{{- if include "kvorum.forcesNewCluster" . }}
+WARNING: force-new-cluster applies at every start. Remove it once the member runs.
 {{- end }}
 
 {{- $used := include "kvorum.global" . | fromJson }}

@@ -22,6 +22,9 @@
 {{- if and $isInUse (not $storedAuthority) (ne $source "existing") }}
   {{- fail (printf "tls.source=%s would replace the certificate authority, because the secret %s-authority is missing: create it with the authority's tls.crt and tls.key, or set tls.source=existing. For a new authority, uninstall the release and delete its secrets" $source $name) }}
 {{- end }}
+{{- if and (eq $source "helm") .Values.previousMembers (not (include "kvorum.isClusterAsked" .)) }}
+  {{- fail (printf "tls.source=helm would make a second certificate authority, because previousMembers says that the cluster exists, and the secret %s-authority cannot be read: set tls.source=existing, and do not prune the secrets. To issue further certificates, render with --dry-run=server instead" $name) }}
+{{- end }}
 {{- $member := get $stored "-member" }}
 {{- $isFromCertManager := dig "metadata" "annotations" "cert-manager.io/certificate-name" "" $member }}
 {{- if and $storedAuthority $member (not $isFromCertManager) (ne $source "existing") }}

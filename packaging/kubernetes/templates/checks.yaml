@@ -68,6 +68,17 @@
   {{- fail "restore.at needs archive.url, archive.claim or restore.archive" }}
 {{- end }}
 
+{{- /* The user's settings of the server, which all pods get. */}}
+{{- range include "kvorum.identityFlags" . | fromYamlArray }}
+  {{- $variable := include "kvorum.variableOf" . }}
+  {{- if hasKey (include "kvorum.userVariables" $ | fromJson) $variable }}
+    {{- fail (printf "remove %s from extraEnv: the chart finds the members and their data by this setting" $variable) }}
+  {{- end }}
+{{- end }}
+{{- if and (include "kvorum.forcesNewCluster" .) (gt (include "kvorum.replicas" . | int) 1) }}
+  {{- fail (printf "remove --force-new-cluster from extraFlags, and ETCD_FORCE_NEW_CLUSTER from extraEnv: each pod would become a cluster of its own. If the majority is lost, run `kubectl -n %s exec -it POD -- kvorumutl recover --data-dir /var/lib/kvorum/data` in a pod that has its data" $namespace) }}
+{{- end }}
+
 {{- /* Under another name, Helm would delete the members and start an empty cluster with a new authority. The
        StatefulSet of chart 0.1.0 has no label helm.sh/chart. */}}
 {{- if .Release.IsUpgrade }}
@@ -130,7 +141,10 @@
 {{- $restoreFlags := include "kvorum.restoreFlags" . }}
 {{- range $claim, $object := include "kvorum.claims" . | fromJson }}
   {{- $number := splitList "-" $claim | last | int }}
-  {{- if $installed }}
+  {{- $isOfSet := eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" $object) $.Release.Name }}
+  {{- if and $isOfSet (not (or .spec.volumeName .spec.dataSource .spec.dataSourceRef .spec.selector)) }}
+    {{- /* The StatefulSet made this claim for a pod that never got a node, so it has no volume. */}}
+  {{- else if $installed }}
     {{- if and (ge $number $previous) (lt $number $members) }}
       {{- fail (printf "the claim %s is that of a removed member, which can never start again: delete it first" $claim) }}
     {{- end }}

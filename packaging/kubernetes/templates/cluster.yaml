@@ -18,6 +18,13 @@ data:
   ignoredRegistry: {{ quote . }}
   {{- end }}
   restore: {{ with include "kvorum.restoreFlags" . }}{{ sha256sum . | quote }}{{ else }}""{{ end }}
+{{- with include "kvorum.defaultsSource" . | fromJson }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "kvorum.metadata" (dict "chart" $ "suffix" "-defaults") | nindent 2 }}
+data: {{- toYaml . | nindent 2 }}
+{{- end }}
 ---
 # The members' own names. They need them before they are ready: only together can they become ready.
 apiVersion: v1

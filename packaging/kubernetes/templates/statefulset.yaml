@@ -8,6 +8,11 @@
 {{- /* A pod can mount a claim only as one volume. */}}
 {{- $restoreVolume := ternary "archive" "restore" (eq $restoreClaim (toString $archive.claim)) }}
 
+{{- $defaultsSource := include "kvorum.defaultsSource" . | fromJson }}
+{{- $replaced := merge (include "kvorum.userVariables" . | fromJson) $defaultsSource }}
+{{- $annotations := dict }}
+{{- with include "kvorum.founderCount" . }}{{ $_ := set $annotations "kvorum/founders" . }}{{ end }}
+
 {{- /* Not the service: it leads nowhere while no member is ready, and may still lead to a pod that is gone. */}}
 {{- $endpoints := list }}
 {{- range until 5 }}
@@ -35,13 +40,13 @@ kind: StatefulSet
 metadata: {{- include "kvorum.metadata" (dict "chart" .) | nindent 2 }}
 spec:
   serviceName: {{ $name }}{{ include "kvorum.headlessSuffix" . }}
-  replicas: {{ .Values.members }}
+  replicas: {{ include "kvorum.replicas" . }}
   # The first members must start together.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- toYaml $selector | nindent 6 }}
   template:
-    metadata: {{- include "kvorum.podMetadata" (dict "chart" . "labels" $selector) | nindent 6 }}
+    metadata: {{- include "kvorum.podMetadata" (dict "chart" . "labels" $selector "annotations" $annotations) | nindent 6 }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
       {{- with include "kvorum.serviceAccountName" . }}
@@ -51,6 +56,7 @@ spec:
       # A stopping member hands over leadership, and completes what it has begun.
       terminationGracePeriodSeconds: 60
       {{- with $affinity }}
+      # With oneMemberPerNode, a pod stays Pending until it has a node of its own. For a trial on one node, set members=1.
       affinity: {{ toJson . }}
       {{- end }}
       topologySpreadConstraints: {{ .Values.topologySpreadConstraints | default (list $zones) | toJson }}
@@ -69,28 +75,10 @@ spec:
             {{- $restoreFlags | indent 12 }}
             - --
             - kvorum
-            - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
-            - --advertise-client-urls={{ $own }}:2379
-            - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
-            - --listen-metrics-urls=http://0.0.0.0:2381
-            {{- if include "kvorum.takesNewFlags" . }}
-            - --auto-repair
+            {{- range include "kvorum.defaultFlags" . | fromYamlArray }}
+            {{- if not (hasKey $replaced (include "kvorum.variableOf" .)) }}
+            - {{ . }}
             {{- end }}
-            - --auto-compaction-mode=periodic
-            - --auto-compaction-retention=1h
-            {{- if .Values.tls.enabled }}
-            - --cert-file=/etc/kvorum/member/tls.crt
-            - --key-file=/etc/kvorum/member/tls.key
-            {{- if include "kvorum.hasClientCertificates" . }}
-            - --trusted-ca-file=/etc/kvorum/member/ca.crt
-            - --client-cert-auth
-            {{- end }}
-            - --peer-cert-file=/etc/kvorum/member/tls.crt
-            - --peer-key-file=/etc/kvorum/member/tls.key
-            - --peer-trusted-ca-file=/etc/kvorum/member/ca.crt
-            - --peer-client-cert-auth
-            # No user's certificate has this name, so no client can pose as a member.
-            - --peer-cert-allowed-hostname={{ include "kvorum.service" . }}
             {{- end }}
             {{- if and .Values.auth.enabled (include "kvorum.takesNewFlags" .) }}
             - --require-auth
@@ -111,14 +99,23 @@ spec:
             - name: FOUNDERS
               valueFrom:
                 configMapKeyRef: {name: {{ quote $name }}, key: founders}
+            {{- if not (hasKey $replaced "KVORUMCTL_ENDPOINTS") }}
             # For `kubectl exec`.
             - name: KVORUMCTL_ENDPOINTS
               value: {{ $own }}:2379
+            {{- end }}
             {{- include "kvorum.rootEnvironment" . | indent 12 }}
-            {{- if include "kvorum.reclaims" . }}
+            {{- if and .Values.extraEnvFrom (not (hasKey (include "kvorum.userSettings" . | fromJson) "ETCD_FORCE_NEW_CLUSTER")) }}
+            # The chart cannot refuse this variable in extraEnvFrom, where it would make each pod a cluster of its own.
+            - {name: ETCD_FORCE_NEW_CLUSTER, value: "false"}
+            {{- end }}
+            {{- if not (or (include "kvorum.takesNewFlags" .) (hasKey $replaced "KVORUM_AUTO_REPAIR")) }}
+            - {name: KVORUM_AUTO_REPAIR, value: "true"}
+            {{- end }}
+            {{- if and (include "kvorum.reclaims" .) (not (hasKey $replaced "KVORUM_AUTO_RECLAIM")) }}
             - {name: KVORUM_AUTO_RECLAIM, value: "true"}
             {{- end }}
-            {{- $variables := include "kvorum.newVariables" . | fromJson }}
+            {{- $variables := include "kvorum.authVariables" . | fromJson }}
             {{- range $variable, $value := $variables }}
             - {name: {{ $variable }}, value: {{ quote $value }}}
             {{- end }}
@@ -129,6 +126,9 @@ spec:
             {{- end }}
           {{- if or $archive.credentialsSecret .Values.extraEnvFrom }}
           envFrom:
+            {{- if $defaultsSource }}
+            - configMapRef: {name: {{ $name }}-defaults}
+            {{- end }}
             {{- with $archive.credentialsSecret }}
             - secretRef: {name: {{ quote . }}}
             {{- end }}

@@ -5,6 +5,7 @@
 //! `KVORUM_TEST_SERVER` selects the server: the same test passes on etcd 3.7.
 
 mod api_server;
+mod applied;
 mod bitnami;
 mod chart;
 mod manifests;

@@ -7,6 +7,7 @@ use std::process::Command;
 use kvorum_testkit::certificates::write;
 use kvorum_testkit::command::Outcome;
 use kvorum_testkit::tools;
+use serde_json::json;
 
 use super::node::Node;
 use super::release::{Release, block_of_manual, id_of};
@@ -183,4 +184,53 @@ async fn authentication_by_certificate_is_turned_off_and_on_again() {
 
     release.set("auth.enabled=true").await;
     check_status(&release, "Status: true");
+}
+
+#[tokio::test]
+async fn a_trial_on_one_node_works_with_the_value_that_the_notes_name() {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
+    let Some(mut release) = Release::prepare().await else { return };
+    release.node.pods_max = 1;
+    release.kubectl("create serviceaccount default");
+    let spec = json!({"containers": [{"name": "kvorum", "image": "kvorum"}]});
+    let pending = |name| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
+    release.create(&pending("db-2"));
+    let notes = release.apply("members=3").expect("it is installed");
+    assert!(notes.contains("--set members=1"), "{notes}");
+    release.create_claim("data-db-2");
+    release.kubectl("label pvc data-db-2 app.kubernetes.io/instance=db");
+    release.until("the first pod waits", |node| node.is_alive(0).then_some(()).ok_or_else(String::new)).await;
+
+    release.set("members=1").await;
+    release.node.exec("db-0", "kvorumctl put greeting hello").check(0, &[]);
+    let process_id = release.node.process_id("db-0");
+    release.set("members=1").await;
+    assert_eq!(release.node.process_id("db-0"), process_id);
+
+    // The claim of the pod without a node holds no member.
+    release.uninstall();
+    release.set("members=1").await;
+    release.check_key("db-0");
+
+    // A claim is older than this StatefulSet, so a pod without a node no longer shows that there are no data.
+    release.uninstall();
+    release.apply("members=3").expect("it is installed");
+    let planned = release.apply("members=1 --dry-run=server").expect("it is rendered");
+    assert!(planned.contains("db-shrink") && planned.contains(r#"founders: """#), "{planned}");
+}
+
+#[tokio::test]
+async fn all_pods_stay_alive_after_the_majority_of_the_volumes_is_lost() {
+    let _alone = crate::ONE_AT_A_TIME.lock().await;
+    let Some(mut release) = Release::prepare().await else { return };
+    release.set("members=3").await;
+    release.report_ready(3);
+    release.set("members=3").await;
+
+    release.lose_volume("db-1");
+    release.lose_volume("db-2");
+    let are_alive = |node: &Node| (0..3).all(|number| node.is_alive(number)).then_some(()).ok_or_else(String::new);
+    release.until("the empty members wait beside the survivor", are_alive).await;
+    release.check_refused("extraFlags={--force-new-cluster}", "kvorumutl recover --data-dir /var/lib/kvorum/data");
+    assert_eq!(release.node.restarts, 0);
 }

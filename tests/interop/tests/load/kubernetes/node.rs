@@ -43,6 +43,8 @@ pub struct Node {
     objects: Vec<Value>,
     /// How often a member has exited by itself.
     pub restarts: usize,
+    /// The further pods of the stateful set find no node.
+    pub pods_max: u64,
 }
 
 struct Pod {
@@ -63,6 +65,7 @@ impl Node {
             service_port,
             objects: Vec::new(),
             restarts: 0,
+            pods_max: u64::MAX,
         }
     }
 
@@ -94,11 +97,15 @@ impl Node {
         let mut wanted = BTreeMap::new();
         for object in &self.objects {
             let name = text(&object["metadata"]["name"]);
-            let template = &object["spec"]["template"]["spec"];
+            // Another annotation replaces a pod too.
+            let mut template = object["spec"]["template"]["spec"].clone();
+            template["annotations"] = object["spec"]["template"]["metadata"]["annotations"].clone();
             if let Some(replicas) = object["spec"]["replicas"].as_u64() {
-                wanted.extend((0..replicas).map(|number| (format!("{name}-{number}"), template.clone())));
+                wanted.extend(
+                    (0..replicas.min(self.pods_max)).map(|number| (format!("{name}-{number}"), template.clone())),
+                );
             } else if object["kind"] == "Job" && object["status"]["succeeded"].is_null() {
-                wanted.insert(name.to_owned(), template.clone());
+                wanted.insert(name.to_owned(), template);
             }
         }
         wanted
@@ -241,6 +248,12 @@ impl Node {
     pub fn delete(&mut self, pod: &str) {
         self.pods.remove(pod).expect("the pod runs");
         fs::remove_dir_all(self.volume(pod)).expect("the folder exists");
+    }
+
+    /// Whether a member passes the probe whose failure would restart it.
+    pub fn is_alive(&self, number: usize) -> bool {
+        let template = &self.pods[&format!("{}-{number}", self.names.set)].template;
+        succeeds(&self.ports[number], text(&template["containers"][0]["livenessProbe"]["httpGet"]["path"]))
     }
 
     /// Succeeds if all jobs are done, and the members pass all their probes.

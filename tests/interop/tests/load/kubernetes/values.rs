@@ -28,7 +28,7 @@ const EFFECTS: &[(&str, &str)] = &[
     ("global.storageClass=fast", "storageClassName: \"fast\""),
     ("global.defaultStorageClass=fast", "storageClassName: \"fast\""),
     ("members=5", "replicas: 5"),
-    ("previousMembers=5", "name: db-shrink"),
+    ("previousMembers=5,tls.source=existing", "name: db-shrink"),
     ("nameOverride=store", "name: db-store-members"),
     ("fullnameOverride=store", "name: store-members"),
     ("namespaceOverride=shop", "db-0.db-members.shop.svc"),
@@ -75,8 +75,8 @@ const EFFECTS: &[(&str, &str)] = &[
     ("podLabels.mark=a", "\"mark\":\"a\""),
     ("podAnnotations.mark=a", "\"mark\":\"a\""),
     // Only the job has this indentation before its variables.
-    ("resources.limits.cpu=7,previousMembers=5", "\"memory\":\"512Mi\"}}\n          env:"),
-    ("jobResources.limits.cpu=7,previousMembers=5", "{\"limits\":{\"cpu\":7}}"),
+    ("resources.limits.cpu=7,previousMembers=5,tls.source=existing", "\"memory\":\"512Mi\"}}\n          env:"),
+    ("jobResources.limits.cpu=7,previousMembers=5,tls.source=existing", "{\"limits\":{\"cpu\":7}}"),
     ("startupProbe.periodSeconds=77", "periodSeconds: 77"),
     ("livenessProbe.periodSeconds=77", "periodSeconds: 77"),
     ("readinessProbe.periodSeconds=77", "periodSeconds: 77"),
@@ -117,6 +117,11 @@ const REFUSALS: &[(&str, &str)] = &[
     ("tls.requireClientCertificates=false,auth.enabled=true", "needs auth.rootPasswordSecret"),
     ("restore.at=latest", "needs archive.url"),
     ("restore.at=latest,restore.snapshot=upload", "either restore.at"),
+    ("previousMembers=3,tls.users={app}", "set tls.source=existing"),
+    ("extraEnv[0].name=ETCD_DATA_DIR", "remove ETCD_DATA_DIR"),
+    ("extraFlags={-force-new-cluster=1}", "kvorumutl recover"),
+    ("extraEnv[0].name=ETCD_FORCE_NEW_CLUSTER,extraEnv[0].valueFrom.secretKeyRef.name=a", "kvorumutl recover"),
+    ("extraFlags={--force-new-cluster},members=1,previousMembers=3,tls.source=existing", "kvorumutl recover"),
     ("restore.timeline=1", "need restore.at"),
     ("restore.snapshot=backup.db", "/restore/snapshot"),
 ];
@@ -188,6 +193,33 @@ fn each_value_is_used_or_refused() {
     let empty = "tls:\n  users:\n  clients:\narchive:\nrestore:\nservice:\nalerts:\nextraFlags:\naffinity:\nglobal:\n";
     let file = write(helm.home.path(), "empty.yaml", empty).display().to_string();
     helm.template("members=3", &["--values", &file]).expect("an empty value is no value");
+}
+
+#[test]
+fn a_setting_of_the_user_replaces_that_of_the_chart() {
+    let Some(helm) = Helm::find() else { return };
+    for image in ["kvorum:0.2.0", "kvorum:own"] {
+        let render =
+            |values: &str| helm.template(&format!("image={image},tls.source=existing,{values}"), &[]).expect(values);
+        for (variable, flag) in [
+            ("ETCD_AUTO_COMPACTION_RETENTION", "--auto-compaction-retention"),
+            ("ETCD_LISTEN_METRICS_URLS", "--listen-metrics-urls"),
+            ("KVORUM_AUTO_REPAIR", "--auto-repair"),
+        ] {
+            let rendered = render(&format!("extraEnv[0].name={variable},extraEnv[0].value=mark"));
+            assert!(rendered.contains("mark") && !rendered.contains(flag), "{rendered}");
+            assert_eq!(rendered.matches(variable).count(), 1, "{rendered}");
+        }
+
+        // The last source wins, and a variable beside its flag would end the server.
+        let rendered = render("extraEnvFrom[0].secretRef.name=mark,extraFlags={--auto-compaction-retention=0}");
+        let (before, after) = rendered.split_once("configMapRef: {name: db-defaults}").expect("it is a source");
+        assert!(before.contains("ETCD_AUTO_COMPACTION_MODE: periodic") && after.contains("mark"), "{rendered}");
+        assert!(rendered.contains(r#"{name: ETCD_FORCE_NEW_CLUSTER, value: "false"}"#), "{rendered}");
+        for overriding in ["--auto-compaction-mode", "--auto-repair", "name: KVORUM_AUTO_REPAIR", "_RETENTION"] {
+            assert!(!rendered.contains(overriding), "{overriding}: {rendered}");
+        }
+    }
 }
 
 #[test]
