@@ -3,17 +3,21 @@
 //!
 //! A voter is healthy if a request that it sent through the log came back: then it is part of a quorum, and has applied
 //! all that was committed before. A learner takes no such request, so its applied index is compared with the voters'
-//! commit index.
+//! commit index. So is that of a member which only another member can ask ([`relayed`]).
 
-use std::collections::HashMap;
+mod relayed;
+
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvorum_api::Cause;
 use kvorum_base::golang::printable;
 use kvorum_base::units::count;
 use kvorum_client::response::{AlarmMember, AlarmType, Member, StatusResponse};
 use kvorum_client::{Client, Code, Error, EtcdError, Header as _, MemberId};
 
+use self::relayed::Relayed;
 use super::advertised::{is_same, is_worth_asking};
 use super::endpoint::check_clusters;
 use super::global::Settings;
@@ -30,6 +34,8 @@ pub struct Prober<'a> {
     uses_advertised_urls: bool,
     lines: HashMap<String, Line>,
     voters: Voters,
+    /// The members that have answered at a client URL in any round.
+    reached: HashSet<MemberId>,
     last: Roster,
 }
 
@@ -41,6 +47,7 @@ pub struct Roster {
     /// The latest list that any round got. It is current only if there is a healthy voter.
     pub members: Vec<Member>,
     seen: Vec<Seen>,
+    relayed: Vec<Relayed>,
 }
 
 /// What one endpoint answered.
@@ -70,6 +77,8 @@ pub enum Trouble {
     Unconfirmed(Error),
     #[error("cannot serve: {}", .0.text())]
     Damaged(Error),
+    #[error("cannot serve: `why` finds {}", .0.name())]
+    Unfit(Cause),
     #[error("lacks {} log entries", count(*.0))]
     Behind(u64),
     #[error("has the alarm CORRUPT")]
@@ -80,7 +89,14 @@ impl<'a> Prober<'a> {
     /// Asks only `--endpoints`.
     pub fn of_endpoints(settings: &'a Settings) -> Result<Self, Failure> {
         let voters = Voters::among_endpoints(settings)?;
-        Ok(Self { settings, uses_advertised_urls: false, lines: HashMap::new(), voters, last: Roster::default() })
+        Ok(Self {
+            settings,
+            uses_advertised_urls: false,
+            lines: HashMap::new(),
+            voters,
+            reached: HashSet::new(),
+            last: Roster::default(),
+        })
     }
 
     /// Also asks the client URLs in the member list.
@@ -94,7 +110,7 @@ impl<'a> Prober<'a> {
         // Under load, a learner never has the very latest entry.
         let committed_before = self.last.commit_index();
         let mut roster =
-            Roster { cluster_id: self.last.cluster_id, members: self.last.members.clone(), seen: Vec::new() };
+            Roster { cluster_id: self.last.cluster_id, members: self.last.members.clone(), ..Roster::default() };
         // The second time, for the URLs that the first answers name.
         for _ in 0..2 {
             let seen = self.ask_new_endpoints(&roster).await?;
@@ -114,8 +130,26 @@ impl<'a> Prober<'a> {
         {
             return Err(session::failure(EXIT_ERROR, refusal));
         }
+
+        self.reached.extend(roster.seen.iter().filter_map(Seen::id));
+        let unreached = self.out_of_reach(&roster);
+        let voter = roster.healthy_voters().next().filter(|_| self.uses_advertised_urls && !unreached.is_empty());
+        if let Some(voter) = voter {
+            roster.relayed = relayed::ask(voter, &unreached, committed).await;
+        }
         self.last = roster;
         Ok(&self.last)
+    }
+
+    /// The members whose silence may only mean that no way leads from here to their client URLs. A member must answer
+    /// by itself if it has done so before, or if one of `--endpoints` is its own.
+    fn out_of_reach(&self, roster: &Roster) -> Vec<MemberId> {
+        let is_expected = |member: &Member| {
+            self.reached.contains(&MemberId(member.id))
+                || roster.silent_at(member).is_some_and(|seen| self.settings.endpoints.contains(&seen.endpoint))
+        };
+        let started = roster.members.iter().filter(|member| !member.name.is_empty());
+        started.filter(|member| !is_expected(member)).map(|member| MemberId(member.id)).collect()
     }
 
     async fn ask_new_endpoints(&mut self, roster: &Roster) -> Result<Vec<Seen>, Failure> {
@@ -165,14 +199,12 @@ impl Seen {
             Code::DataLoss => Trouble::Damaged(error),
             _ => Trouble::Unconfirmed(error),
         })?;
-        let is_own_or_none = |id: u64| id == 0 || self.id() == Some(MemberId(id));
+        let own = self.id().map_or(0, |id| id.0);
         // etcd 3.4 leaves this header empty.
-        if !is_own_or_none(answer.header().member_id) {
+        if ![0, own].contains(&answer.header().member_id) {
             return Err(Trouble::Proxy);
         }
-        // An alarm without a member means that no majority has the same data.
-        let is_corrupt = |alarm: &AlarmMember| alarm.alarm() == AlarmType::Corrupt && is_own_or_none(alarm.member_id);
-        if answer.alarms.iter().any(is_corrupt) { Err(Trouble::Corrupt) } else { Ok(()) }
+        if is_corrupt(&answer.alarms, own) { Err(Trouble::Corrupt) } else { Ok(()) }
     }
 
     /// `None` if no member answered.
@@ -203,9 +235,8 @@ impl Seen {
         }
     }
 
-    /// Whether this member takes `other` for the leader.
-    pub fn follows(&self, other: &Self) -> bool {
-        self.status.as_ref().is_some_and(|status| other.id() == Some(MemberId(status.leader)))
+    fn is_at(&self, member: &Member) -> bool {
+        member.client_urls.iter().any(|url| is_same(&self.endpoint, url))
     }
 
     /// The page `/metrics` of this member, or why there is none.
@@ -219,11 +250,16 @@ impl Seen {
     }
 
     /// The members with which this one has a connection, or why that is not known.
-    pub async fn peers(&self, settings: &Settings) -> Result<Vec<MemberId>, String> {
+    async fn peers(&self, settings: &Settings) -> Result<Vec<MemberId>, String> {
         let metrics = self.metrics(settings).await?;
         let active = page::samples(&metrics, "etcd_network_active_peers").filter(|(_, value)| *value > 0.0);
         Ok(active.filter_map(|(labels, _)| id_in(labels, "Remote")).collect())
     }
+}
+
+/// An alarm without a member means that no majority has the same data.
+fn is_corrupt(alarms: &[AlarmMember], member_id: u64) -> bool {
+    alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt && [0, member_id].contains(&alarm.member_id))
 }
 
 /// The member that a label of a metric names.
@@ -270,9 +306,58 @@ impl Roster {
         self.seen.iter().filter(|seen| seen.id() == Some(id)).min_by_key(|seen| seen.trouble.is_some())
     }
 
-    /// Each one once.
+    /// The answer of a member that only another member could ask.
+    pub fn relayed(&self, id: MemberId) -> Option<&Relayed> {
+        self.relayed.iter().find(|relayed| relayed.id == id)
+    }
+
+    /// Whether a member has answered, here or through another member.
+    pub fn is_running(&self, id: MemberId) -> bool {
+        self.seen(id).is_some() || self.relayed(id).is_some()
+    }
+
+    pub fn is_corrupt(&self, id: MemberId) -> bool {
+        let trouble = self.seen(id).map(|seen| &seen.trouble).or(self.relayed(id).map(|relayed| &relayed.trouble));
+        matches!(trouble, Some(Some(Trouble::Corrupt)))
+    }
+
+    /// Whom a member takes for the leader.
+    pub fn leader_of(&self, id: MemberId) -> Option<MemberId> {
+        let status = self.seen(id).and_then(|seen| seen.status.as_ref());
+        status.map(|status| MemberId(status.leader)).or(self.relayed(id).map(|relayed| relayed.leader))
+    }
+
+    /// The members with which a member has a connection, or why that is not known.
+    pub async fn peers_of(&self, settings: &Settings, id: MemberId) -> Result<Vec<MemberId>, String> {
+        match self.seen(id) {
+            Some(seen) => seen.peers(settings).await,
+            None => Ok(self.relayed(id).map(|relayed| relayed.peers.clone()).unwrap_or_default()),
+        }
+    }
+
+    /// All healthy voters, including those that only another member could ask.
+    pub fn healthy_voter_ids(&self) -> impl Iterator<Item = MemberId> {
+        self.voters().filter(|member| self.trouble(member).is_none()).map(|member| MemberId(member.id))
+    }
+
+    /// Whether nobody answers at an endpoint that no listed member advertises.
+    pub fn has_unlisted_endpoint(&self) -> bool {
+        self.seen.iter().any(|seen| seen.status.is_none() && !self.members.iter().any(|member| seen.is_at(member)))
+    }
+
+    /// The failed attempt at a client URL of this member.
+    fn silent_at(&self, member: &Member) -> Option<&Seen> {
+        self.seen.iter().find(|seen| seen.status.is_none() && seen.is_at(member))
+    }
+
+    /// The healthy voters that answer here, each once.
     pub fn healthy_voters(&self) -> impl Iterator<Item = &Seen> {
         self.voters().filter_map(|member| self.seen(MemberId(member.id))).filter(|seen| seen.is_healthy_voter())
+    }
+
+    /// Whether no other healthy voter answers here, so that nobody can be asked once this member is removed.
+    pub fn is_only_contact(&self, id: MemberId) -> bool {
+        self.healthy_voters().all(|seen| seen.id() == Some(id))
     }
 
     /// Whether a quorum works, and so the member list is current.
@@ -289,16 +374,17 @@ impl Roster {
     /// `m2 has no leader`; `None` for a healthy member.
     pub fn trouble(&self, member: &Member) -> Option<String> {
         let id = MemberId(member.id);
-        let is_its = |seen: &&Seen| member.client_urls.iter().any(|url| is_same(&seen.endpoint, url));
-        let state = match (self.seen(id), self.seen.iter().find(is_its)) {
-            (Some(Seen { trouble: Some(trouble), .. }), _) => trouble.to_string(),
-            (Some(seen), _) if member.is_learner || seen.is_healthy_voter() => return None,
+        let direct = self.seen(id).map(|seen| (&seen.trouble, seen.is_healthy_voter()));
+        let answer = direct.or(self.relayed(id).map(|relayed| (&relayed.trouble, !relayed.is_learner)));
+        let state = match (answer, self.silent_at(member)) {
+            (Some((Some(trouble), _)), _) => trouble.to_string(),
+            (Some((None, votes)), _) if member.is_learner || votes => return None,
             (Some(_), _) => "does not know yet that it votes".to_owned(),
-            (None, Some(seen @ Seen { trouble: Some(trouble), status: None, .. })) => {
+            (None, Some(seen @ Seen { trouble: Some(trouble), .. })) => {
                 format!("at {} {trouble}", seen.shown_endpoint())
             }
             _ if member.client_urls.is_empty() => "has not started".to_owned(),
-            _ => "cannot be asked at its advertised client URL: add an address of it to --endpoints".to_owned(),
+            _ => "cannot be asked at its advertised client URL: if it runs, add its address to --endpoints".to_owned(),
         };
         Some(format!("{} {state}", self.name(id)))
     }

@@ -35,6 +35,7 @@ mod bundle;
 mod guards;
 mod misconfigurations;
 mod names;
+mod one_url;
 mod replace;
 mod required_auth;
 mod restart;

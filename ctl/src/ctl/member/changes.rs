@@ -48,16 +48,17 @@ pub async fn remove(settings: &Settings, roster: &Roster, id: MemberId) -> Resul
     let Some(old) = roster.member(id) else { return Ok(()) };
     check_removal(settings, roster, old).await?;
     let name = roster.name(id);
-    let others = roster.healthy_voters().filter(|seen| seen.id() != Some(id));
-    let other = others.max_by_key(|seen| seen.leads()).expect("the check has found another voter");
-    // A leader that is removed hands over to nobody.
+    let asked = roster.healthy_voters().max_by_key(|seen| (seen.id() != Some(id), seen.leads()));
+    let asked = asked.expect("a quorum has a healthy voter");
+    // A leader that is removed hands over to nobody. Only the leader itself takes the request for a transfer.
     if let Some(leader) = roster.seen(id).filter(|seen| seen.leads() && seen.is_healthy_voter()) {
-        let successor = other.id().expect("a healthy voter has answered");
+        let successor = asked.id().into_iter().chain(roster.healthy_voter_ids()).find(|other| *other != id);
+        let successor = successor.expect("the check has found another voter");
         let maintenance = leader.client.maintenance().at(&leader.endpoint);
         maintenance.move_leader(successor).await.map_err(|error| hold(roster, "the transfer of leadership", error))?;
         eprintln!("Moved the leadership from {name} to {}", roster.name(successor));
     }
-    other.client.cluster().remove(id).await.map_err(|error| hold(roster, "the removal", error))?;
+    asked.client.cluster().remove(id).await.map_err(|error| hold(roster, "the removal", error))?;
     eprintln!("Removed {name} ({id})");
     Ok(())
 }
@@ -77,7 +78,7 @@ pub async fn promote(roster: &Roster, id: MemberId) -> Result<(), Hold> {
             return Err(Hold::Wait(format!("the member list does not have the name of {id} yet")));
         }
         let others = healthy_voters_for_promotion(roster.voters().count());
-        if roster.healthy_voters().count() < others {
+        if roster.healthy_voter_ids().count() < others {
             let needed = others + 1;
             return Err(Hold::Wait(format!("the quorum will need {needed} healthy voters: {}", roster.troubles())));
         }

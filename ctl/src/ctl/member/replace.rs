@@ -24,7 +24,7 @@ use super::{PEER_URLS, assignments, names, operand, split_peer_urls, start_setti
 use crate::command::{Action, Command, Failure, Flag, Parsed};
 use crate::ctl::global::Settings;
 use crate::ctl::output::print_bytes;
-use crate::ctl::probe::{Roster, Trouble};
+use crate::ctl::probe::Roster;
 use crate::ctl::session;
 
 /// How many times `--command-timeout` a cluster in which the removal would be unsafe gets to recover, for example by an
@@ -123,6 +123,10 @@ async fn prepare(
     if let Some(old) = plan.old_id().and_then(|id| roster.member(id)) {
         check_addition(roster, old, &plan)?;
         check_removal(settings, roster, old).await?;
+        if roster.is_only_contact(MemberId(old.id)) {
+            let name = printable(&plan.name);
+            return Err(Hold::Wait(format!("only {name} answers here: add a member that stays to --endpoints")));
+        }
     }
     if let Err(error) = plan.save(roster.cluster_id) {
         let arguments = shell::command_line(&[&plan.name, &format!("--peer-urls={}", plan.peer_urls.join(","))]);
@@ -169,23 +173,23 @@ async fn choose(
     let id = MemberId(member.id);
     let name = roster.name(id);
     let by_id = format!("to replace it all the same, give its id: `member replace {id}`");
-    let seen = roster.seen(id);
+    let is_running = roster.is_running(id);
     if !is_wanted(&member.peer_urls) {
         let is_same_place = begun.peer_urls.iter().any(|url| names::leads_to(url, &member.peer_urls));
         let reason = format!("{name} is running at this address");
-        return if is_same_place && seen.is_some() { Err(refusal(reason, by_id)) } else { Ok(begun) };
+        return if is_same_place && is_running { Err(refusal(reason, by_id)) } else { Ok(begun) };
     }
-    let is_corrupt = seen.is_some_and(|seen| matches!(seen.trouble, Some(Trouble::Corrupt)));
+    let is_corrupt = roster.is_corrupt(id);
     match earlier.filter(|plan| plan.is_met_by(member) && plan.is_recent()) {
         Some(plan) if member.is_learner => Ok(plan),
-        Some(plan) if seen.is_some() && !is_corrupt => {
+        Some(plan) if is_running && !is_corrupt => {
             eprintln!("{name} is the new member already; {by_id}");
             Ok(plan)
         }
         Some(_) => Err(refusal(format!("{name} is new, and may only be restarting"), by_id)),
-        None if member.is_learner && (seen.is_some() || member.name.is_empty()) => Ok(Plan { old_id: None, ..begun }),
+        None if member.is_learner && (is_running || member.name.is_empty()) => Ok(Plan { old_id: None, ..begun }),
         None if is_corrupt => Ok(begun),
-        None if seen.is_some() => Err(refusal(format!("{name} is running"), by_id)),
+        None if roster.seen(id).is_some() => Err(refusal(format!("{name} is running"), by_id)),
         None => match require_down(settings, roster, member).await {
             Ok(()) => Ok(begun),
             Err(reason) => Err(Hold::Wait(format!("{reason}; {by_id}"))),

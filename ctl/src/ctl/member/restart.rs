@@ -1,10 +1,15 @@
 //! `member wait-safe-to-stop` and `member wait-ready`: the two waits of a rolling restart. They change nothing in the
 //! cluster.
 
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
 use kvorum_client::MemberId;
 use kvorum_client::response::Member;
 use kvorum_cluster::reconfiguration::majority;
+use kvorum_cluster::successor;
 
+use super::changes::at_urls;
 use super::waiting::{
     EXIT_REFUSED, Hold, TIMEOUT, Waiting, require_disconnected, require_others, require_quorum, time_limit,
 };
@@ -12,7 +17,7 @@ use super::{names, operand};
 use crate::command::{Action, Command, Failure, Flag, Parsed};
 use crate::ctl::global::Settings;
 use crate::ctl::output::print_bytes;
-use crate::ctl::probe::{Roster, Seen};
+use crate::ctl::probe::Roster;
 use crate::ctl::{page, session};
 
 const LIMIT: Flag = TIMEOUT.or("5m");
@@ -23,6 +28,9 @@ const STARTED_AFTER: Flag =
 
 /// What `wait-safe-to-stop` prints if it cannot read the start time of a member that may be running.
 const UNKNOWN: &str = "unknown";
+
+/// How long a name that nothing else explains may be missing from the member list, before it counts as mistyped.
+const UNLISTED_TIME_MAX: Duration = Duration::from_secs(3);
 
 pub const WAIT_SAFE_TO_STOP: Command = Command {
     name: "wait-safe-to-stop",
@@ -49,11 +57,11 @@ pub const WAIT_READY: Command = Command {
 };
 
 fn wait_safe_to_stop(parsed: &Parsed) -> Result<(), Failure> {
-    let operand = operand(parsed)?;
+    let mut awaited = Awaited::new(operand(parsed)?);
     let limit = time_limit(parsed, &LIMIT);
     let settings = Settings::read(parsed)?;
     let step = async |roster: &Roster| {
-        let member = find(roster, operand)?;
+        let member = awaited.find(roster)?;
         let id = MemberId(member.id);
         let voters = roster.voters().count();
         if member.is_learner {
@@ -63,9 +71,9 @@ fn wait_safe_to_stop(parsed: &Parsed) -> Result<(), Failure> {
         } else {
             accept_downtime(roster, id, parsed.is_set(&ALLOW_DOWNTIME))?;
         }
-        let started = match roster.seen(id) {
-            Some(seen) => start_time(&settings, seen).await,
-            None => require_disconnected(&settings, roster, id).await.map(|()| 0.0).map_err(|why| why.to_string()),
+        let started = match roster.is_running(id) {
+            true => start_seconds(&settings, roster, id).await.map(|between| between.end),
+            false => require_disconnected(&settings, roster, id).await.map(|()| 0.0).map_err(|why| why.to_string()),
         };
         let started = started.map(|seconds| seconds.to_string()).unwrap_or_else(|reason| {
             eprintln!("Warning: {reason}, so `member wait-ready` cannot tell an old process from a new one");
@@ -86,11 +94,11 @@ fn accept_downtime(roster: &Roster, id: MemberId, is_allowed: bool) -> Result<()
     }
     // If it is down already, no other one can be healthy.
     let is_healthy = roster.voters().all(|member| roster.trouble(member).is_none());
-    if is_healthy || roster.seen(id).is_none() { Ok(()) } else { Err(Hold::Wait(roster.troubles())) }
+    if is_healthy || !roster.is_running(id) { Ok(()) } else { Err(Hold::Wait(roster.troubles())) }
 }
 
 fn wait_ready(parsed: &Parsed) -> Result<(), Failure> {
-    let operand = operand(parsed)?;
+    let mut awaited = Awaited::new(operand(parsed)?);
     let limit = time_limit(parsed, &LIMIT);
     // An empty value is what a script has after a failure.
     let mut after = if parsed.is_given(&STARTED_AFTER) { parsed.value(&STARTED_AFTER).trim() } else { "0" };
@@ -105,16 +113,18 @@ fn wait_ready(parsed: &Parsed) -> Result<(), Failure> {
     // Health counts only in a round that began after the new process was seen.
     let mut is_restarted = after <= 0.0;
     let step = async |roster: &Roster| {
-        let member = find(roster, operand)?;
+        let member = awaited.find(roster)?;
         let id = MemberId(member.id);
         let name = roster.name(id);
         if let Some(trouble) = roster.trouble(member) {
             return Err(Hold::Wait(trouble));
         }
         require_quorum(roster)?;
+        if member.is_learner && successor::promotes_itself(kvorum_api::MemberId(member.id)) {
+            return Err(Hold::Wait(format!("{name} repairs itself, and does not vote yet")));
+        }
         if !is_restarted {
-            let seen = roster.seen(id).expect("a healthy member has answered");
-            is_restarted = start_time(&settings, seen).await.map_err(Hold::Wait)? > after;
+            is_restarted = start_seconds(&settings, roster, id).await.map_err(Hold::Wait)?.start > after;
             let state = if is_restarted { "has restarted, and is asked once more" } else { "has not restarted yet" };
             return Err(Hold::Wait(format!("{name} {state}")));
         }
@@ -124,21 +134,46 @@ fn wait_ready(parsed: &Parsed) -> Result<(), Failure> {
     session::block_on(async { Waiting::begin(&settings, limit)?.until(step).await })
 }
 
-fn find<'a>(roster: &'a Roster, operand: &str) -> Result<&'a Member, Hold> {
-    if let Some(member) = names::find(&roster.members, operand)? {
-        return Ok(member);
-    }
-    require_quorum(roster)?;
-    let unknown = names::unknown(&roster.members, operand);
-    // A new member gets its name when it starts.
-    let may_appear = roster.members.iter().any(|member| member.name.is_empty());
-    Err(if may_appear { Hold::Wait(format!("{}; {}", unknown.message, unknown.detail)) } else { unknown.into() })
+/// The member that a command waits for. While it repairs itself, it leaves the member list, and returns under a new id.
+struct Awaited<'a> {
+    operand: &'a str,
+    /// The peer URLs at which it was last listed.
+    peer_urls: Option<Vec<String>>,
+    missed_since: Option<Instant>,
 }
 
-/// In Unix seconds on the member's own clock, so that the clock of this machine does not matter.
-async fn start_time(settings: &Settings, seen: &Seen) -> Result<f64, String> {
+impl<'a> Awaited<'a> {
+    fn new(operand: &'a str) -> Self {
+        Self { operand, peer_urls: None, missed_since: None }
+    }
+
+    fn find<'r>(&mut self, roster: &'r Roster) -> Result<&'r Member, Hold> {
+        let successor = || at_urls(roster, self.peer_urls.as_ref()?).filter(|member| !member.name.is_empty());
+        if let Some(member) = names::find(&roster.members, self.operand)?.or_else(successor) {
+            self.peer_urls = Some(member.peer_urls.clone());
+            return Ok(member);
+        }
+
+        require_quorum(roster)?;
+        let unknown = names::unknown(&roster.members, self.operand);
+        // A new member gets its name when it starts.
+        let may_appear = self.peer_urls.is_some()
+            || roster.members.iter().any(|member| member.name.is_empty())
+            || roster.has_unlisted_endpoint()
+            || self.missed_since.get_or_insert_with(Instant::now).elapsed() < UNLISTED_TIME_MAX;
+        Err(if may_appear { Hold::Wait(format!("{}; {}", unknown.message, unknown.detail)) } else { unknown.into() })
+    }
+}
+
+/// The Unix times between which a running member began. A member that answers here tells the exact time on its own
+/// clock, so that the clock of this machine does not matter.
+async fn start_seconds(settings: &Settings, roster: &Roster, id: MemberId) -> Result<Range<f64>, String> {
     const METRIC: &str = "process_start_time_seconds";
+    let Some(seen) = roster.seen(id) else {
+        return Ok(roster.relayed(id).expect("a running member has answered").start_seconds.clone());
+    };
+
     let metrics = seen.metrics(settings).await?;
-    let sample = page::samples(&metrics, METRIC).next();
-    sample.map(|(_, seconds)| seconds).ok_or_else(|| format!("{} lacks the metric {METRIC}", seen.shown_endpoint()))
+    let sample = page::samples(&metrics, METRIC).next().map(|(_, seconds)| seconds..seconds);
+    sample.ok_or_else(|| format!("{} lacks the metric {METRIC}", seen.shown_endpoint()))
 }

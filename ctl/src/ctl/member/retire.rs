@@ -48,11 +48,13 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
         // Nobody is removed unless all operands are understood.
         let find_all = async |roster: &Roster| {
             require_quorum(roster)?;
-            Ok(operands.iter().map(|operand| find(&roster.members, operand)).collect::<Result<Vec<_>, _>>()?)
+            let found = operands.iter().map(|&operand| find(&roster.members, operand).map(|id| (operand, id)));
+            let mut found = found.collect::<Result<Vec<_>, _>>()?;
+            found.sort_by_key(|(_, id)| id.is_some_and(|id| roster.is_only_contact(id)));
+            Ok(found)
         };
-        let ids = waiting.until(find_all).await?;
 
-        for (operand, id) in operands.iter().zip(ids) {
+        for (operand, id) in waiting.until(find_all).await? {
             if let Some(id) = id {
                 waiting.until(async |roster| remove(&settings, roster, id).await).await?;
             }

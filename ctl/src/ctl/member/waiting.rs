@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::command::{Failure, Flag, Parsed};
 use crate::ctl::global::{Settings, UNLIMITED};
-use crate::ctl::probe::{self, Prober, Roster, Seen};
+use crate::ctl::probe::{self, Prober, Roster};
 
 /// Exit codes for scripts, which differ from those of etcdctl's errors.
 pub const EXIT_TIME_LIMIT: u8 = 10;
@@ -90,7 +90,7 @@ pub fn require_quorum(roster: &Roster) -> Result<(), Hold> {
 /// Requires so many healthy voters besides this member, and that one of them reaches that many: until now, they may all
 /// have followed the member that leaves. If their connections cannot be found out, it only warns.
 pub async fn require_others(settings: &Settings, roster: &Roster, id: MemberId, needed: usize) -> Result<(), Hold> {
-    let others: Vec<&Seen> = roster.healthy_voters().filter(|seen| seen.id() != Some(id)).collect();
+    let others: Vec<MemberId> = roster.healthy_voter_ids().filter(|other| *other != id).collect();
     let name = roster.name(id);
     if others.len() < needed {
         let healthy = others.len();
@@ -100,14 +100,14 @@ pub async fn require_others(settings: &Settings, roster: &Roster, id: MemberId, 
         )));
     }
 
-    // A leader among them has just committed a request of each member that follows it.
-    let followers = |leader: &Seen| others.iter().filter(|seen| seen.follows(leader)).count();
-    if others.iter().any(|seen| seen.leads() && followers(seen) >= needed) || needed <= 1 {
+    // A leader among them has just replicated an entry to each member that follows it.
+    let followers = |leader| others.iter().filter(|other| roster.leader_of(**other) == Some(leader)).count();
+    if others.iter().any(|&other| roster.leader_of(other) == Some(other) && followers(other) >= needed) || needed <= 1 {
         return Ok(());
     }
 
-    let ids = others.iter().filter_map(|seen| seen.id());
-    let peers = join_all(others.iter().map(|seen| seen.peers(settings))).await;
+    let ids = others.iter().copied();
+    let peers = join_all(ids.clone().map(|other| roster.peers_of(settings, other))).await;
     let reached = |peers: &Vec<MemberId>| ids.clone().filter(|other| peers.contains(other)).count();
     if peers.iter().flatten().any(|peers| 1 + reached(peers) >= needed) {
         return Ok(());
@@ -137,8 +137,8 @@ pub enum MayRun {
 /// lost machine only after some seconds.
 pub async fn require_disconnected(settings: &Settings, roster: &Roster, id: MemberId) -> Result<(), MayRun> {
     let name = roster.name(id);
-    let peers = join_all(roster.healthy_voters().map(|seen| seen.peers(settings))).await;
-    if peers.iter().flatten().any(|peers| peers.contains(&id)) {
+    let peers = join_all(roster.healthy_voter_ids().map(|voter| roster.peers_of(settings, voter))).await;
+    if roster.is_running(id) || peers.iter().flatten().any(|peers| peers.contains(&id)) {
         return Err(MayRun::Connected(name));
     }
     peers.into_iter().find_map(Result::err).map_or(Ok(()), |reason| Err(MayRun::Unknown { name, reason }))

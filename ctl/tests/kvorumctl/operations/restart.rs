@@ -2,6 +2,7 @@
 
 use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::Program;
+use kvorum_testkit::tools;
 use rustix::process::Signal;
 
 use super::{SILENCE_TIMEOUT, Site};
@@ -38,6 +39,33 @@ async fn a_loop_stops_one_member_at_a_time(program: Program) {
     site.run("member wait-ready m-9").check(128, &["no member has the name or id \"m-9\""]);
     site.run("member wait-ready m-2 --started-after=").check(128, &["--started-after"]);
     site.run("member wait-ready m-2 --user=root:wrong").check(1, &["authentication failed"]);
+}
+
+/// The test takes the steps of a repair itself, so that the member stays out of the list for as long as needed.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_member_is_awaited_between_its_removal_and_its_addition() {
+    let mut site = Site::start(&Program::new("m", &tools::kvorum()), 3, &[]).await;
+    site.cluster.move_leader(0).await;
+    site.cluster.members[2].kill();
+    let all = std::mem::replace(&mut site.endpoints, site.cluster.members[0].url().to_owned());
+    let operands = ["m-3".to_owned(), format!("{:x}", site.cluster.members[2].id)];
+    let early = operands.map(|operand| site.spawn_until(&format!("member wait-ready {operand}"), "does not answer"));
+
+    site.run("member retire m-3").check(0, &[]);
+    site.endpoints = all;
+    site.run("member wait-ready m-3 --timeout=6s").check(10, &["--timeout has passed"]);
+
+    let url = site.cluster.members[2].peer_url();
+    site.run(&format!("member start m-3 --peer-urls={url} --data-dir=empty -- true")).check(0, &["Added the learner"]);
+    let members = site.cluster.initial_cluster();
+    let new = &mut site.cluster.members[2];
+    std::fs::remove_dir_all(new.folder().join("data")).expect("the member has data");
+    new.set_initial_cluster(members, true);
+    new.restart().expect("the member joins");
+    for command in early {
+        command.finish().check(0, &["m-3 is ready"]);
+    }
 }
 
 async fn small_clusters_need_consent_but_learners_do_not(program: Program) {
