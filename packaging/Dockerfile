@@ -4,7 +4,7 @@
 #     --build-arg KVORUM_GIT_SHA=$(git rev-parse --short=9 HEAD) \
 #     --build-arg SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) .
 #
-# `--build-arg USER=0:0` makes the variant that runs as root, see docs/packages.md.
+# `--build-arg USER=0:0` makes the variant that runs as root, and `USER=1001:0` has Bitnami's user, see docs/packages.md.
 ARG BUILDER=docker.io/library/rust:1.95-bookworm
 FROM ${BUILDER} AS build
 ARG KVORUM_GIT_SHA
@@ -21,6 +21,7 @@ ARG USER=65532:65532
 COPY --from=build /image/ /
 COPY --from=build --chown=${USER} /image/var/lib/etcd/ /var/lib/etcd/
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+ENV _KVORUM_IMAGE_ROOT=/
 WORKDIR /var/lib/etcd
 EXPOSE 2379 2380
 USER ${USER}

@@ -12,7 +12,7 @@ use super::setting::{Setting, Unused};
 use super::spelling::flag_of_variable;
 use super::value_error::ValueError;
 use super::variable_names::{BORROWING_FLAGS, etcd_name, is_flag_of_etcd, kvorum_name, unknown_variable, variable_of};
-use super::{ArchiveConfig, ConfigError, Failure, Mistake, Notice};
+use super::{ArchiveConfig, ConfigError, Failure, Mistake, Notice, Password};
 use kvorum_base::golang::quote;
 use kvorum_base::shell::{KEPT_QUOTES, between_quotes};
 use kvorum_telemetry::log::{Level, Value as LogValue};
@@ -78,6 +78,7 @@ pub(super) struct Values {
     pub unused: Vec<Unused>,
     /// The first argument that is not a flag, if any.
     pub stray: Option<String>,
+    pub root_password: Option<Password>,
 }
 
 impl Values {
@@ -93,6 +94,7 @@ impl Values {
             tentative: Vec::new(),
             unused: Vec::new(),
             stray: None,
+            root_password: None,
         }
     }
 

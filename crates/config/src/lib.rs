@@ -13,11 +13,12 @@
 //! ignores, unless they would stop the start. `memory` derives budgets from the machine and the control group, and
 //! `machine` checks what the process is permitted to do.
 //!
-//! `bitnami` translates the settings of Bitnami's image, only inside our image.
+//! `bitnami` translates the settings of Bitnami's image and looks for its files, only inside our image.
 
 mod archive;
 mod arguments;
 mod beside_file;
+mod bitnami;
 mod certs_dir;
 mod default_host;
 mod describe;
@@ -69,7 +70,7 @@ pub use parsing::{Command, config_file, parse, parse_text, parse_with_mistake};
 pub use spelling::similar_flag;
 pub use tentative::StartCheck;
 pub use tls::is_secure;
-pub use types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, RequestsConfig, StoreConfig};
+pub use types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, Password, RequestsConfig, StoreConfig};
 pub use variable_names::is_variable;
 
 const DEFAULT_NAME: &str = "default";

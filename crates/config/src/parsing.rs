@@ -19,8 +19,8 @@ use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
     Misconfiguration, Mistake, Notice, ProposalLimits, Rejection, StartCheck, TracesConfig,
-    WATCH_PROGRESS_INTERVAL_MIN, archive, beside_file, certs_dir, default_host, error, file, leftovers, limits,
-    logging, nonzero_or, notices, review, tentative, tls,
+    WATCH_PROGRESS_INTERVAL_MIN, archive, beside_file, bitnami, certs_dir, default_host, error, file, leftovers,
+    limits, logging, nonzero_or, notices, review, tentative, tls,
 };
 
 /// The largest size of a configuration file. A larger file was named by mistake, and may be a snapshot.
@@ -67,17 +67,20 @@ pub fn parse_with_mistake(
         return Ok(Command::Version);
     }
 
-    values.record_empty_variables(environment);
-    if let Some(path) = file_named_by(&values, environment) {
+    let mut environment = environment.to_vec();
+    values.root_password = bitnami::translate(&values, &mut environment)
+        .map_err(|error| Failure::refused(error.to_string(), Vec::new()))?;
+    values.record_empty_variables(&environment);
+    if let Some(path) = file_named_by(&values, &environment) {
         let mut notices = Vec::new();
         let (mut of_file, extras) = read_content(&path, &read_file(&path)?, &mut notices)?;
-        notices.extend(beside_file::record(&mut of_file, &path, values, environment));
+        of_file.root_password = values.root_password.take();
+        notices.extend(beside_file::record(&mut of_file, &path, values, &environment));
         notices.extend(tentative::apply(&mut of_file, Some(&extras), start_check));
         return finish(of_file, &extras, notices);
     }
 
     let mut notices = Vec::new();
-    let mut environment = environment.to_vec();
     environment.retain(|(name, value)| {
         let special = name == "ETCD_VERSION";
         if special && !value.is_empty() {
@@ -356,6 +359,7 @@ impl Config {
                 root_password_file: Some(values.get(&flags::ROOT_PASSWORD_FILE))
                     .filter(|file| !file.is_empty())
                     .map(PathBuf::from),
+                root_password: values.root_password.clone(),
             },
             requests: RequestsConfig {
                 max_txn_ops: values.get(&flags::MAX_TXN_OPS),

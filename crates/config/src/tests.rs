@@ -14,6 +14,7 @@ use kvorum_telemetry::log::{LogFormat, LogOutput};
 use kvorum_telemetry::rotating_file::Rotation;
 
 mod archive;
+mod bitnami;
 mod files;
 mod guards;
 mod reference;
@@ -280,6 +281,17 @@ fn failures_have_the_texts_of_etcd() {
         ("--election-timeout -1", r#"2: invalid value "-1" for flag -election-timeout: parse error"#),
         ("--max-txn-ops -1", r#"2: invalid value "-1" for flag -max-txn-ops: parse error"#),
         ("--quota-backend-bytes 0x", r#"2: invalid value "0x" for flag -quota-backend-bytes: parse error"#),
+        (
+            "--quota-backend-bytes 8GB",
+            "2: invalid value \"8GB\" for flag -quota-backend-bytes: parse error: give the number of bytes without a \
+             unit, such as 8589934592 for 8 GiB",
+        ),
+        (
+            "--max-request-bytes 1.5Mi",
+            "2: invalid value \"1.5Mi\" for flag -max-request-bytes: parse error: give the number of bytes without a \
+             unit, such as 1572864 for 1.5 MiB",
+        ),
+        ("--max-txn-ops 1k", r#"2: invalid value "1k" for flag -max-txn-ops: parse error"#),
         ("--grpc-keepalive-interval 5", r#"2: invalid value "5" for flag -grpc-keepalive-interval: parse error"#),
         (
             "--snapshot-count 99999999999999999999",

@@ -175,6 +175,18 @@ pub struct AuthConfig {
     /// `--require-auth`.
     pub is_required: bool,
     pub root_password_file: Option<PathBuf>,
+    /// `ETCD_ROOT_PASSWORD` in the container image. The file has precedence.
+    pub root_password: Option<Password>,
+}
+
+/// A password, which `Debug` does not show.
+#[derive(Clone, PartialEq)]
+pub struct Password(pub String);
+
+impl std::fmt::Debug for Password {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("***")
+    }
 }
 
 /// Limits for client requests, and settings of client connections.

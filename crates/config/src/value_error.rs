@@ -8,6 +8,8 @@ use kvorum_base::urls::UrlError;
 pub(super) enum ValueError {
     #[error("{}", .0.flag_text())]
     Unparsable(NumberErrorReason),
+    #[error("parse error: {0}")]
+    Size(SizeWithUnit),
     #[error(transparent)]
     Number(#[from] NumberError),
     #[error(transparent)]
@@ -28,4 +30,24 @@ pub(super) enum ValueError {
     /// The value asks for a feature that only an older etcd had. The text names the feature.
     #[error("{0}")]
     Obsolete(&'static str),
+}
+
+/// A size such as `8GB` for a setting that takes a plain number of bytes.
+#[derive(Debug, thiserror::Error)]
+#[error("give the number of bytes without a unit, such as {bytes} for {number} {prefix}iB")]
+pub(super) struct SizeWithUnit {
+    number: f64,
+    prefix: char,
+    bytes: f64,
+}
+
+impl SizeWithUnit {
+    pub fn find(flag_name: &str, text: &str) -> Option<Self> {
+        let text = text.to_ascii_uppercase();
+        let text = text.trim().trim_end_matches(['I', 'B']);
+        let (prefix, power) = "KMGT".chars().zip(1..).find(|(prefix, _)| text.ends_with(*prefix))?;
+        let number: f64 = text.strip_suffix(prefix)?.trim().parse().ok()?;
+        let bytes = (number * 1024_f64.powi(power)).round();
+        (flag_name.ends_with("-bytes") && (0.0..1e18).contains(&bytes)).then_some(Self { number, prefix, bytes })
+    }
 }

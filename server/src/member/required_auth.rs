@@ -36,10 +36,14 @@ pub struct RequiredAuth {
 impl RequiredAuth {
     /// `None` without `--require-auth`. Refuses settings with which nobody could log in as root.
     pub fn of(config: &Config) -> Result<Option<Self>, String> {
+        let password = config.auth.root_password.as_ref().map(|password| password.0.as_str());
         match (config.auth.is_required, &config.auth.root_password_file) {
             (false, None) => Ok(None),
             (false, Some(_)) => Err("--root-password-file needs --require-auth".to_owned()),
             (true, Some(file)) => Self::with_password_of(file).map(Some),
+            (true, None) if password.is_some() => {
+                password.map(Self::with_password).transpose().map_err(|reason| format!("ETCD_ROOT_PASSWORD: {reason}"))
+            }
             (true, None) if config.listen.client_tls.client_cert_auth => Ok(Some(Self { root_password: None })),
             (true, None) => Err("--require-auth needs --root-password-file, --certs-dir or --client-cert-auth: \
                 otherwise root could not log in"
@@ -52,11 +56,15 @@ impl RequiredAuth {
         let text = std::fs::read_to_string(file).map_err(|error| refusal(&io_error_text(&error)))?;
         match secret_files::password(&text) {
             "" => Err(refusal("the file has no password")),
-            password if password.len() > PASSWORD_BYTES_MAX => {
-                Err(refusal(&format!("a password may have at most {PASSWORD_BYTES_MAX} bytes")))
-            }
-            password => Ok(Self { root_password: Some(password.to_owned()) }),
+            password => Self::with_password(password).map_err(|reason| refusal(&reason)),
         }
+    }
+
+    fn with_password(password: &str) -> Result<Self, String> {
+        if password.len() > PASSWORD_BYTES_MAX {
+            return Err(format!("a password may have at most {PASSWORD_BYTES_MAX} bytes"));
+        }
+        Ok(Self { root_password: Some(password.to_owned()) })
     }
 
     /// Returns once authentication is enabled. The member must have caught up with its cluster.

@@ -6,6 +6,7 @@ mod embed;
 mod failure;
 mod findings;
 mod grpc_options;
+mod image;
 mod limits;
 mod log_lines;
 mod memory;

@@ -7,13 +7,21 @@ use flate2::{Compression, GzBuilder};
 use tar::{Builder, EntryType, Header};
 
 /// Files, folders and symbolic links by path, without a slash at the beginning. They belong to root, unless a folder is
-/// given a group.
+/// given another owner.
 #[derive(Default)]
 pub struct Tree(BTreeMap<String, Entry>);
 
+pub const ROOT: Owner = Owner { user: 0, group: 0 };
+
+#[derive(Clone, Copy)]
+pub struct Owner {
+    pub user: u64,
+    pub group: u64,
+}
+
 struct Entry {
     mode: u32,
-    group: u64,
+    owner: Owner,
     content: Content,
 }
 
@@ -25,22 +33,22 @@ enum Content {
 
 impl Tree {
     pub fn file(&mut self, path: &str, mode: u32, bytes: impl Into<Vec<u8>>) {
-        self.insert(path, Entry { mode, group: 0, content: Content::File(bytes.into()) });
+        self.insert(path, Entry { mode, owner: ROOT, content: Content::File(bytes.into()) });
     }
 
     /// Only needed for folders that are empty or not open to all.
-    pub fn folder(&mut self, path: &str, mode: u32, group: u64) {
-        self.insert(path, Entry { mode, group, content: Content::Folder });
+    pub fn folder(&mut self, path: &str, mode: u32, owner: Owner) {
+        self.insert(path, Entry { mode, owner, content: Content::Folder });
     }
 
     pub fn link(&mut self, path: &str, target: &str) {
-        self.insert(path, Entry { mode: 0o777, group: 0, content: Content::Link(target.to_owned()) });
+        self.insert(path, Entry { mode: 0o777, owner: ROOT, content: Content::Link(target.to_owned()) });
     }
 
     /// Adds an entry, and the folders above it.
     fn insert(&mut self, path: &str, entry: Entry) {
         for (end, _) in path.match_indices('/') {
-            let folder = Entry { mode: 0o755, group: 0, content: Content::Folder };
+            let folder = Entry { mode: 0o755, owner: ROOT, content: Content::Folder };
             self.0.entry(path[..end].to_owned()).or_insert(folder);
         }
         self.0.insert(path.to_owned(), entry);
@@ -60,8 +68,8 @@ impl Tree {
         for (path, entry) in &self.0 {
             let mut header = Header::new_gnu();
             header.set_mode(entry.mode);
-            header.set_uid(0);
-            header.set_gid(entry.group);
+            header.set_uid(entry.owner.user);
+            header.set_gid(entry.owner.group);
             header.set_mtime(time);
             header.set_size(0);
             let path = format!("{prefix}{path}");

@@ -1,5 +1,5 @@
-//! Container images, in one file that is both an OCI layout and what `docker load` takes. There are two, with the same
-//! files: one runs as a user without rights, the other as root, like etcd's image.
+//! Container images, in one file that is both an OCI layout and what `docker load` takes. All have the same files. One
+//! runs as a user without rights, one as root like etcd's image, and one as the user of Bitnami's image.
 
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
@@ -9,7 +9,7 @@ use pem::{EncodeConfig, LineEnding, Pem, encode_config};
 use serde_json::{Value, json};
 
 use super::archive::add_documents;
-use super::files::{Tree, gzip};
+use super::files::{Owner, ROOT, Tree, gzip};
 use super::{Release, sha256};
 
 /// The user and group `nonroot` of the images that etcd's is built on, so that volumes can be shared.
@@ -17,8 +17,28 @@ const USER: u64 = 65532;
 
 const DATA_FOLDER: &str = "var/lib/etcd";
 
-/// The images: what follows the version in their tags, and their user.
-const VARIANTS: [(&str, &str); 2] = [("", "65532:65532"), ("-root", "0:0")];
+/// The second variable lets the server take the settings of Bitnami's image.
+const VARIABLES: &[&str] =
+    &["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "_KVORUM_IMAGE_ROOT=/"];
+
+struct Variant {
+    /// What follows the version in the tag.
+    suffix: &'static str,
+    user: &'static str,
+    working_folder: &'static str,
+    variables: &'static [&'static str],
+}
+
+const VARIANTS: [Variant; 3] = [
+    Variant { suffix: "", user: "65532:65532", working_folder: DATA_FOLDER, variables: &[] },
+    Variant { suffix: "-root", user: "0:0", working_folder: DATA_FOLDER, variables: &[] },
+    Variant {
+        suffix: "-bitnami",
+        user: "1001:0",
+        working_folder: "opt/bitnami/etcd",
+        variables: &["ALLOW_NONE_AUTHENTICATION=no"],
+    },
+];
 
 /// Manifest, configuration and layers by the hash of their content, as both formats name them.
 #[derive(Default)]
@@ -51,9 +71,9 @@ pub fn make(release: &Release) -> io::Result<(String, Vec<u8>)> {
     let layer = blobs.add("application/vnd.oci.image.layer.v1.tar+gzip", gzip(&layer)?);
     let mut for_oci = Vec::new();
     let mut for_docker = Vec::new();
-    for (suffix, user) in VARIANTS {
-        let tag = format!("{}{suffix}", release.version);
-        let configuration = configuration(release, &layer_hash, user).to_string();
+    for variant in &VARIANTS {
+        let tag = format!("{}{}", release.version, variant.suffix);
+        let configuration = configuration(release, &layer_hash, variant).to_string();
         let configuration = blobs.add("application/vnd.oci.image.config.v1+json", configuration.into_bytes());
         for_docker.push(json!({
             "Config": path(&configuration),
@@ -88,17 +108,18 @@ pub fn make(release: &Release) -> io::Result<(String, Vec<u8>)> {
 }
 
 /// How the image runs. Programs that start etcd's image rely on all of this: ports, working directory, PATH.
-fn configuration(release: &Release, layer_hash: &str, user: &str) -> Value {
+fn configuration(release: &Release, layer_hash: &str, variant: &Variant) -> Value {
+    let variables = [VARIABLES, variant.variables].concat();
     let created = utc_text(UNIX_EPOCH + Duration::from_secs(release.time));
     json!({
         "created": created,
         "architecture": release.go_architecture(),
         "os": "linux",
         "config": {
-            "User": user,
-            "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
+            "User": variant.user,
+            "Env": variables,
             "Cmd": ["/usr/local/bin/kvorum"],
-            "WorkingDir": format!("/{DATA_FOLDER}"),
+            "WorkingDir": format!("/{}", variant.working_folder),
             "ExposedPorts": { "2379/tcp": {}, "2380/tcp": {} },
             "Labels": {
                 "org.opencontainers.image.title": "kvorum",
@@ -112,7 +133,7 @@ fn configuration(release: &Release, layer_hash: &str, user: &str) -> Value {
     })
 }
 
-/// The files of the images: the programs, and what the C library and TLS read. There is no shell.
+/// The files of the images: the programs, and what the C library and TLS read.
 fn files(release: &Release) -> Tree {
     let mut tree = Tree::default();
     for program in &release.programs {
@@ -128,12 +149,28 @@ fn files(release: &Release) -> Tree {
     // Engines replace it.
     tree.file("etc/hosts", 0o644, "127.0.0.1 localhost\n::1 localhost\n");
     tree.file("etc/ssl/certs/ca-certificates.crt", 0o644, certificate_authorities());
-    tree.folder("root", 0o700, 0);
-    tree.folder("tmp", 0o1777, 0);
+    tree.folder("root", 0o700, ROOT);
+    tree.folder("tmp", 0o1777, ROOT);
     // Open to root as its owner, because root may have no special rights in a container, and to the other user as its
     // group.
-    tree.folder(DATA_FOLDER, 0o770, USER);
+    tree.folder(DATA_FOLDER, 0o770, Owner { group: USER, ..ROOT });
+    add_paths_of_bitnami(&mut tree, release);
     tree
+}
+
+/// The paths that Compose files for Bitnami's image use.
+fn add_paths_of_bitnami(tree: &mut Tree, release: &Release) {
+    // A new volume gets the owner of the folder on which it is mounted. The other two users have root's group.
+    for folder in ["bitnami/etcd", "bitnami/etcd/data", "opt/bitnami/etcd"] {
+        tree.folder(folder, 0o775, Owner { user: USER, ..ROOT });
+    }
+    for program in &release.programs {
+        tree.link(&format!("opt/bitnami/etcd/bin/{}", program.etcd_name), &format!("/usr/local/bin/{}", program.name));
+    }
+    // Under the name `sh`, the server runs the command of a health check.
+    for path in ["opt/bitnami/scripts/etcd/run.sh", "bin/sh"] {
+        tree.link(path, "/usr/local/bin/kvorum");
+    }
 }
 
 /// The authorities that Mozilla trusts.

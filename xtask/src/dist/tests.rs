@@ -113,7 +113,8 @@ fn both_formats_of_the_image_lead_to_the_same_files() {
     };
     let index = json("index.json");
     let for_docker = json("manifest.json");
-    for (number, (tag, user)) in [("1.2.3", "65532:65532"), ("1.2.3-root", "0:0")].into_iter().enumerate() {
+    let variants = [("1.2.3", "65532:65532"), ("1.2.3-root", "0:0"), ("1.2.3-bitnami", "1001:0")];
+    for (number, (tag, user)) in variants.into_iter().enumerate() {
         let reference = &index["manifests"][number];
         assert_eq!(reference["annotations"]["org.opencontainers.image.ref.name"], tag);
         let manifest = json(&follow(reference));
@@ -125,12 +126,14 @@ fn both_formats_of_the_image_lead_to_the_same_files() {
             (&configuration.clone().into(), &layer.clone().into())
         );
         assert_eq!(json(&configuration)["config"]["User"], user);
+        assert_eq!(json(&configuration)["config"]["Env"][1], "_KVORUM_IMAGE_ROOT=/");
         let mut files = Vec::new();
         std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(blob(&layer).as_slice()), &mut files)
             .expect("gzip");
         assert_eq!(json(&configuration)["rootfs"]["diff_ids"][0], format!("sha256:{}", sha256(&files)));
         let names: Vec<String> = entries(&files).into_iter().map(|(name, _)| name).collect();
-        for name in ["usr/local/bin/etcd", "usr/local/bin/etcdctl", "var/lib/etcd/", "tmp/", "etc/passwd"] {
+        let of_etcd = ["usr/local/bin/etcd", "usr/local/bin/etcdctl", "var/lib/etcd/", "tmp/", "etc/passwd"];
+        for name in of_etcd.into_iter().chain(["bitnami/etcd/data/", "opt/bitnami/etcd/bin/etcdctl", "bin/sh"]) {
             assert!(names.iter().any(|found| found == name), "{name}: {names:?}");
         }
     }

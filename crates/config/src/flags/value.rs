@@ -10,7 +10,7 @@ use kvorum_base::urls::{self, Url};
 
 use super::{CORS, DISCOVERY_ENDPOINTS, Flag, Group, Kind, LOG_OUTPUTS};
 use crate::gates::GateSettings;
-use crate::value_error::ValueError;
+use crate::value_error::{SizeWithUnit, ValueError};
 
 /// The value of a duration flag. As in Go, it may be negative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,10 +66,12 @@ impl Value {
     /// Parses `text` as a value of the flag. `old` is the flag's value so far: feature gates and the lists of
     /// Kvorum's own flags add to it, and an empty list of URLs keeps it.
     pub fn parse(flag: &Flag, text: &str, old: &Value) -> Result<Value, ValueError> {
-        let flag_error = |error: NumberError| ValueError::Unparsable(error.reason);
         // etcd's flags must mean what they mean to etcd, to which quotes are part of a name or a path.
         let is_own = flag.group == Group::Own;
         let text = if is_own && !is_name_with_quotes(flag, text) { shell::unquoted(text) } else { text };
+        let flag_error = |error: NumberError| {
+            SizeWithUnit::find(flag.name, text).map_or(ValueError::Unparsable(error.reason), ValueError::Size)
+        };
 
         Ok(match flag.kind {
             Kind::Text => Value::Text(text.to_owned()),

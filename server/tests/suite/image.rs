@@ -1,0 +1,27 @@
+//! The server as the container image runs it for a Compose file of Bitnami's image.
+
+use std::os::unix::process::CommandExt as _;
+
+use kvorum_testkit::process::Member;
+use kvorum_testkit::{command, tools};
+
+#[test]
+fn the_password_protects_the_store_and_a_health_check_can_use_it() {
+    let mut member = Member::prepare(&tools::server_under_test(), &["--bcrypt-cost=4"]);
+    let root = member.folder().file("");
+    let variables = [("_KVORUM_IMAGE_ROOT", root.as_str()), ("ETCD_ROOT_PASSWORD", "planted $word")];
+    member.set_environment(variables.map(|(name, value)| (name.to_owned(), value.into())).to_vec());
+    member.restart().expect("the member starts");
+
+    let check = |arguments: &str| {
+        let tool = format!("'{}' --dial-timeout=150s --command-timeout=150s", tools::kvorumctl().display());
+        let line = format!("ETCDCTL_ENDPOINTS={} {tool} {arguments}", member.url());
+        let mut shell = command::of(&tools::kvorum());
+        shell.arg0("/bin/sh").args(["-c", &line]).envs(variables);
+        command::finish(shell, "")
+    };
+    check("put key value").check(1, &["user name is empty"]);
+    check(r#"--user "root:$ETCD_ROOT_PASSWORD" endpoint health || exit 1"#).check(0, &["is healthy"]);
+    check("endpoint health | grep healthy").check(2, &["this image has no shell"]);
+    assert!(!member.log().contains("planted"), "{}", member.log());
+}
