@@ -211,8 +211,9 @@ fn set_options(socket: &tokio::net::TcpStream, timeout: Duration, probe_interval
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, interval)?;
     sockopt::set_tcp_keepintvl(socket, interval)?;
+    // A sandbox may lack this option. The probes then end a dead connection, only later.
     #[cfg(target_os = "linux")]
-    sockopt::set_tcp_user_timeout(socket, timeout.as_millis().min(i32::MAX as u128) as u32)?;
+    sockopt::set_tcp_user_timeout(socket, timeout.as_millis().min(i32::MAX as u128) as u32).ok();
     socket.set_nodelay(true)
 }
 
