@@ -55,7 +55,7 @@ use kvorum_store::backend::{Backend, BackendError, Bucket, CommitBatch, ReadTran
 use parking_lot::{Mutex, RwLock};
 
 use self::damage::Metas;
-use crate::file::{FileId, OpenMode, RealFileSystem, available_bytes, create_durable_directories};
+use crate::file::{FileId, RealFileSystem, available_bytes, create_durable_directories};
 use crate::format::DataFormat;
 use crate::{DiskError, FileSystem};
 
@@ -222,9 +222,7 @@ impl LmdbBackend {
     /// Whether another process holds LMDB's own lock on the live environment. This process must not have it open,
     /// because closing the lock file again would release its lock.
     pub fn is_open_elsewhere(directory: &Path) -> bool {
-        let Ok(Some(file)) = live_file(directory) else { return false };
-        let lock_file = RealFileSystem.open(&file.with_file_name("lock.mdb"), OpenMode::ReadWrite);
-        matches!(lock_file.and_then(|file| file.try_lock()), Ok(false))
+        Self::is_in_use(directory)
     }
 
     /// The live environment, which new transactions use.

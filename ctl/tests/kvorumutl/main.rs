@@ -10,6 +10,7 @@ mod etcdutl;
 mod member_files;
 mod member_log;
 mod operators_files;
+mod refused_calls;
 mod releases;
 mod restore;
 mod support;

@@ -45,6 +45,7 @@ pub mod ports;
 pub mod process;
 pub mod profile;
 pub mod reference;
+pub mod refused_call;
 pub mod s3;
 pub mod slow_disk;
 pub mod tools;

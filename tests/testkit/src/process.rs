@@ -28,6 +28,7 @@ pub use rustix::process::Signal;
 
 use crate::network::PeerPort;
 use crate::ports::{client_url, free_address, free_url, peer_url};
+use crate::refused_call::RefusedCall;
 use crate::slow_disk::SlowDisk;
 use crate::wait::{LONG, until};
 use crate::{Client, Folder};
@@ -58,6 +59,7 @@ pub struct Member {
     /// Where the member listens if a relay has its peer URL.
     listen_peer_url: Option<String>,
     disk: Option<SlowDisk>,
+    refused_call: Option<RefusedCall>,
     client: OnceLock<Client>,
     /// The value of `--initial-cluster`, and whether that cluster exists already. None for a cluster of one member.
     initial_cluster: Option<(String, bool)>,
@@ -109,6 +111,7 @@ impl Member {
             peer_url: peer_url(&free_url(), flags.iter().copied()),
             listen_peer_url: None,
             disk: None,
+            refused_call: None,
             client: OnceLock::new(),
             initial_cluster: None,
             process: None,
@@ -135,6 +138,11 @@ impl Member {
     /// Lets `disk` control the member's syncs from the next start on.
     pub fn set_disk(&mut self, disk: &SlowDisk) {
         self.disk = Some(disk.clone());
+    }
+
+    /// Lets a system call of the member fail from the next start on.
+    pub fn refuse(&mut self, call: RefusedCall) {
+        self.refused_call = Some(call);
     }
 
     /// Makes this member part of a cluster: `initial_cluster` is the value of that flag, `exists` tells whether the
@@ -242,6 +250,7 @@ impl Member {
         let (initial_cluster, exists) =
             self.initial_cluster.clone().unwrap_or_else(|| (format!("{name}={peer_url}"), false));
         let mut command = Command::new(&self.command[0]);
+        self.refused_call.inspect(|call| call.apply_to(&mut command));
         command.args(&self.command[1..]).args([
             format!("--name={name}"),
             format!("--listen-client-urls={client_url}"),

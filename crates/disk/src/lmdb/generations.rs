@@ -473,7 +473,8 @@ fn remove_from(file_system: &dyn FileSystem, directory: &Path) -> Result<(), Bac
         return Ok(());
     }
     match file_system.remove_directory(directory) {
-        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
+        // NFS and FUSE keep a removed file under a hidden name while it is open. The next start removes the folder.
+        Err(error) if matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::DirectoryNotEmpty) => Ok(()),
         result => result.map_err(|cause| failed("remove", directory, cause)),
     }
 }

@@ -109,10 +109,13 @@ fn forget_cached_pages(_: &File) {}
 #[cfg(target_os = "linux")]
 fn open_uncached(path: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt as _;
-    match File::options().read(true).custom_flags(libc::O_DIRECT).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => File::open(path),
-        opened => opened,
-    }
+    let direct = File::options().read(true).custom_flags(libc::O_DIRECT).open(path).ok();
+    // A file system may accept the flag, and then refuse the reads.
+    let is_readable = |direct: &Uncached| {
+        !direct.read_some(&mut [0], 0).is_err_and(|error| error.kind() == io::ErrorKind::InvalidInput)
+    };
+    let direct = direct.map(|file| Uncached { file, buffer: RefCell::default() }).filter(is_readable);
+    direct.map_or_else(|| File::open(path), |direct| Ok(direct.file))
 }
 
 #[cfg(not(target_os = "linux"))]
