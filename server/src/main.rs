@@ -245,7 +245,7 @@ fn serve(config: &Config, config_file: Option<&str>, notices: &[Notice], stop_re
                 fields.push(("hint", Value::Text(restart::repair_hint(&arguments, config_file, config))));
             }
             log::emit(Level::Fatal, "failed to start", &fields);
-            last_error::tell(config, &last_error::configured_others(config), &error.to_string());
+            last_error::tell_failed_start(config, &error);
             ExitCode::FAILURE
         }
     }

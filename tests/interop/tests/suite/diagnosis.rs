@@ -286,7 +286,9 @@ async fn a_wrong_client_url_a_wiped_member_and_a_forced_one() {
     };
     let first = [&*urls[0]];
     tokio::select! {
-        _ = expect(&first, "failed-member", &["m-3 ended"]) => {}
+        answer = expect(&first, "failed-member", &["m-3 ended"]) => {
+            assert!(answer["findings"].to_string().contains("If its volume is only not mounted"), "{answer:#}");
+        }
         () = supervise => {}
     }
     cluster.members[2].kill();
