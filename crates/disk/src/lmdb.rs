@@ -219,12 +219,6 @@ impl LmdbBackend {
         })
     }
 
-    /// Whether another process holds LMDB's own lock on the live environment. This process must not have it open,
-    /// because closing the lock file again would release its lock.
-    pub fn is_open_elsewhere(directory: &Path) -> bool {
-        Self::is_in_use(directory)
-    }
-
     /// The live environment, which new transactions use.
     pub fn generation(&self) -> Arc<Generation> {
         self.current.read().clone()

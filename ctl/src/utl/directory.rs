@@ -74,7 +74,7 @@ fn open_stopped_member(data: &str, parsed: &Parsed) -> Result<StoppedMember, Fai
         return Ok(StoppedMember { backend: None, paths, _locks: locks });
     }
     // NFS shares the locks of files between machines, but not that of the directory.
-    if LmdbBackend::is_open_elsewhere(&paths.backend()) {
+    if LmdbBackend::is_in_use(&paths.backend()) {
         return Err(Failure::new(EXIT_ERROR, format!("{data} is in use: stop the member that runs on it first")));
     }
     let backend = LmdbBackend::open(&paths.backend(), LmdbOptions::default()).map_err(|error| to_failure(&error))?;
