@@ -87,6 +87,15 @@ impl Diagnostics {
     /// # Errors
     /// The errors common to all calls.
     pub async fn examine(&self) -> Result<ExamineResponse> {
-        self.connection.call(method::EXAMINE, &ExamineRequest::default()).await
+        self.examine_with(&ExamineRequest::default()).await
+    }
+
+    /// Like [`Self::examine`], with options.
+    ///
+    /// # Errors
+    /// The errors common to all calls.
+    #[doc(hidden)]
+    pub async fn examine_with(&self, request: &ExamineRequest) -> Result<ExamineResponse> {
+        self.connection.call(method::EXAMINE, request).await
     }
 }

@@ -221,6 +221,7 @@ fn diagnostics_calls(client: &Client, answered: Survey) -> Calls<'_> {
         "diagnostics::diagnose" => client.diagnostics().diagnose(),
         "diagnostics::report" => client.diagnostics().report(),
         "diagnostics::examine" => client.diagnostics().examine(),
+        "diagnostics::examine_with" => async { client.diagnostics().examine_with(&ExamineRequest::default()).await },
         "survey::ask" => survey(client),
         "survey::examine" => async {
             match answered.examine(ExamineRequest::default()).await {

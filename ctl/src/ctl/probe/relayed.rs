@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvorum_api::Cause;
-use kvorum_api::kvorumpb::{ActivityRequest, Finding, MemberActivity};
+use kvorum_api::kvorumpb::{ActivityRequest, ExamineRequest, Finding, MemberActivity};
 use kvorum_client::MemberId;
 
 use super::{Seen, Trouble, is_corrupt};
@@ -38,7 +38,8 @@ pub async fn ask(voter: &Seen, wanted: &[MemberId], committed: u64) -> Vec<Relay
         return Vec::new();
     }
 
-    let Ok(diagnosis) = diagnostics.diagnose().await else { return Vec::new() };
+    let request = ExamineRequest { lists_each_member: true, ..ExamineRequest::default() };
+    let Ok(diagnosis) = diagnostics.examine_with(&request).await else { return Vec::new() };
     let relayed = |member: &MemberActivity| {
         let uptime = member.uptime_seconds as f64;
         Relayed {
