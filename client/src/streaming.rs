@@ -100,7 +100,12 @@ pub trait StreamProtocol {
 
     /// Handles an answer. If this returns an error for a stale token, the task replaces the stream; after any other
     /// error, the task closes the stream.
-    fn handle_answer(&mut self, answer: Self::Answer, origin: Origin, connection: &Connection) -> Result<(), Error>;
+    fn handle_answer(
+        &mut self,
+        answer: Self::Answer,
+        origin: SourceStream,
+        connection: &Connection,
+    ) -> Result<(), Error>;
 
     /// Called when the server has ended a stream with "permission denied", before the task closes it. Returns true if
     /// the implementation fails only the user whose request was refused, at once or after finding that user on the next
@@ -137,7 +142,7 @@ pub struct StreamId(u64);
 
 /// The stream on which an answer arrived.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Origin {
+pub struct SourceStream {
     pub stream: StreamId,
     /// The name of the cluster's history from the stream's response headers. None if the member sends no name, as etcd
     /// does.
@@ -215,7 +220,7 @@ struct StreamDriver<P: StreamProtocol> {
 }
 
 struct OpenStream {
-    origin: Origin,
+    origin: SourceStream,
     stream: Stream,
     token: Token,
     opened_at: Instant,
@@ -331,7 +336,7 @@ impl<P: StreamProtocol> StreamDriver<P> {
     fn add(&mut self, stream: Stream, token: Token) {
         let endpoint = stream.receive.endpoint().filter(|_| !self.connection.has_fixed_endpoint());
         self.last_id.0 += 1;
-        let origin = Origin { stream: self.last_id, history: None };
+        let origin = SourceStream { stream: self.last_id, history: None };
 
         self.streams.push(OpenStream { origin, stream, token, opened_at: Instant::now(), was_answered: false });
         self.current = Some(self.last_id);

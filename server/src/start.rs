@@ -71,7 +71,7 @@ use crate::front::services::shared_answers::SharedAnswers;
 use crate::member::archive_tap::ArchiveTap;
 use crate::member::background::BackendThread;
 use crate::member::commits::run_until_applied;
-use crate::member::core::outages::{Outage, Refusal};
+use crate::member::core::outages::{ClientTreatment, Outage};
 use crate::member::core::{Core, CoreConfig, CoreParts, ReplicaParts, Waiter};
 use crate::member::corruption::{self, CoreView};
 use crate::member::database_copies::Databases;
@@ -222,7 +222,7 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
         archive::mark_as_forced(config, &core)?;
     }
     if let Some(destination) = archive {
-        let origin = kvorum_archive::Origin::read(&config.member_dir()).unwrap_or_else(|error| {
+        let origin = kvorum_archive::OriginMark::read(&config.member_dir()).unwrap_or_else(|error| {
             // The archive works without `archive-origin`: members that join after a restore never have that file.
             tracing::warn!(
                 %error,
@@ -300,7 +300,7 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
     // Hand the ports, with the connections that have waited, to the connection threads. These serve the metrics ports
     // at once, and the client ports after `start_serving`.
     if progress.wait_reason.is_repair() {
-        core.lifecycle.outages.begin(Outage::Starting, Refusal::LookDead);
+        core.lifecycle.outages.begin(Outage::Starting, ClientTreatment::LookDead);
     }
     running.start_workers(&workers, worker_count(config), startup_listener.close())?;
     let files = MemberFiles::real(config.member_paths());

@@ -18,7 +18,7 @@ use crate::connection::Connection;
 use crate::error::Error;
 use crate::method::{self, Method};
 use crate::response::LeaseKeepAliveResponse;
-use crate::streaming::{NeededFor, Origin, StreamId, StreamProtocol};
+use crate::streaming::{NeededFor, SourceStream, StreamId, StreamProtocol};
 
 /// An unanswered renewal is also sent to another member after the TTL divided by this number, and again at the same
 /// interval. With a TTL of 5 s, that leaves two attempts after an election of 2 s.
@@ -33,7 +33,7 @@ pub struct Renewal {
     pub response: LeaseKeepAliveResponse,
     /// The server keeps the lease at least until this time.
     pub until: Instant,
-    pub origin: Origin,
+    pub origin: SourceStream,
 }
 
 /// Commands from leases to the task.
@@ -180,7 +180,12 @@ impl StreamProtocol for KeepAliveProtocol {
         self.streams.get_mut(&stream)?.outgoing.pop_front().map(|id| LeaseKeepAliveRequest { id })
     }
 
-    fn handle_answer(&mut self, message: LeaseKeepAliveResponse, origin: Origin, _: &Connection) -> Result<(), Error> {
+    fn handle_answer(
+        &mut self,
+        message: LeaseKeepAliveResponse,
+        origin: SourceStream,
+        _: &Connection,
+    ) -> Result<(), Error> {
         let id = message.id;
         let sent = self.streams.get_mut(&origin.stream).and_then(|stream_state| stream_state.sent.remove(&id));
         if self.streams.get(&self.newest).is_some_and(|stream_state| stream_state.sent.is_empty()) {
@@ -300,8 +305,12 @@ mod tests {
         task.on_open(StreamId::default());
         let sent = Instant::now();
         tokio::time::sleep(Duration::from_millis(1)).await;
-        task.handle_answer(LeaseKeepAliveResponse { header: None, id: 1, ttl: 600 }, Origin::default(), &connection)
-            .unwrap();
+        task.handle_answer(
+            LeaseKeepAliveResponse { header: None, id: 1, ttl: 600 },
+            SourceStream::default(),
+            &connection,
+        )
+        .unwrap();
         assert!(task.entries[&1].end <= sent + ttl);
     }
 }

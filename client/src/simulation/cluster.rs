@@ -54,7 +54,7 @@ pub(super) struct ClusterState {
     /// Like etcd's `grpc-proxy`, which chooses the ids of watches, confirms them in any order, and reports no progress.
     pub(super) is_etcd_proxy: bool,
     /// How watches of [`streams::REFUSED_KEY`] are told that their token is invalid.
-    pub(super) refusal: streams::Refusal,
+    pub(super) refusal: streams::RefusalTiming,
     pub(super) renewal_time: Duration,
     pub(super) login_time: Duration,
     /// Leases with a key that the user may not write. Renewing one ends the stream.

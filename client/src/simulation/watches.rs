@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use kvorum_api::HistoryName;
 use tokio::time::{sleep, timeout};
 
-use super::cluster::streams::{GARBLED_KEY, PROGRESS_INTERVAL, REFUSED_KEY, Refusal};
+use super::cluster::streams::{GARBLED_KEY, PROGRESS_INTERVAL, REFUSED_KEY, RefusalTiming};
 use super::cluster::{Cluster, Fault, MEMBERS};
 use super::{below, for_each_seed, pause_below};
 use crate::streaming::REPLACED_STREAMS_MAX;
@@ -197,7 +197,7 @@ fn an_expired_token_ends_no_idle_watch() {
 fn streams_that_are_refused_again_and_again_pause_longer() {
     for_each_seed(async || {
         let cluster = Cluster::start();
-        let refusal = [Refusal::AtCreation, Refusal::AfterCreation][below(2)];
+        let refusal = [RefusalTiming::AtCreation, RefusalTiming::AfterCreation][below(2)];
         cluster.state().refusal = refusal;
         let client = cluster.client().with_timeout(60 * SECOND);
         let refused = async { client.watch(REFUSED_KEY).await.unwrap().next().await };

@@ -23,7 +23,7 @@ use crate::connection::Connection;
 use crate::error::{Code, Error, ErrorKind};
 use crate::method::{self, Method};
 use crate::response::ResponseHeader;
-use crate::streaming::{NeededFor, Origin, StreamId, StreamProtocol};
+use crate::streaming::{NeededFor, SourceStream, StreamId, StreamProtocol};
 
 /// The watch id in an answer that concerns all watches of the stream, or that refuses a create request.
 const NO_ID: i64 = -1;
@@ -206,7 +206,7 @@ impl StreamProtocol for WatchProtocol {
         Some(WatchRequest { request_union: Some(union) })
     }
 
-    fn handle_answer(&mut self, message: Message, origin: Origin, connection: &Connection) -> Result<(), Error> {
+    fn handle_answer(&mut self, message: Message, origin: SourceStream, connection: &Connection) -> Result<(), Error> {
         if let Some(probing) =
             self.streams.get_mut(&origin.stream).and_then(|stream_state| stream_state.probing.as_mut())
         {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::{Jump, Readings, SteadyTime};
 use crate::hashes::Hashes;
-use crate::origin::Origin;
+use crate::origin::OriginMark;
 use crate::point::{Beginning, Point};
 
 /// Identifies a timeline. Every segment and manifest repeats the identity, so the loss of a single object cannot lose
@@ -18,7 +18,7 @@ pub(crate) struct Identity {
     /// A random number that distinguishes this timeline from a timeline with the same number in another archive.
     pub(crate) id: u64,
     pub(crate) cluster_id: u64,
-    pub(crate) origin: Option<Origin>,
+    pub(crate) origin: Option<OriginMark>,
     pub(crate) beginning: Beginning,
     pub(crate) began: Point,
 }

@@ -70,7 +70,7 @@ pub use memory::MemoryObjects;
 pub use objects::{
     Creation, FailureKind, KnownObject, ListRequest, Listed, OBJECT_BYTES_MAX, Objects, Page, StoreError,
 };
-pub use origin::Origin;
+pub use origin::OriginMark;
 pub use point::{At, Beginning, Gap, Point};
 pub use probe::probe;
 pub use prune::Pruned;

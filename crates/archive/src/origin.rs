@@ -18,14 +18,14 @@ const FILE: &str = Marker::ArchiveOrigin.name();
 /// the timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Origin {
+pub enum OriginMark {
     /// The member was restored from this timeline of an archive, or from a snapshot file if `timeline` is `None`.
     Restored { timeline: Option<u32>, revision: i64 },
     /// The member was forced into a new cluster. Index and term are those of its last log entry at that time.
     Forced { index: LogIndex, term: Term },
 }
 
-impl Origin {
+impl OriginMark {
     /// Replaces the mark durably.
     pub fn write(&self, member_directory: &Path) -> Result<(), DiskError> {
         let path = member_directory.join(FILE);

@@ -98,12 +98,12 @@ pub struct Local {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remains {
     Nothing,
-    Files(Origin),
+    Files(FileIdentity),
 }
 
 /// What the files that are still readable say about whose they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Origin {
+pub struct FileIdentity {
     /// The cluster id and the member id in the log.
     pub owner: Option<(u64, MemberId)>,
     /// The members in the database; empty if it has none, or cannot be read.
@@ -113,7 +113,7 @@ pub struct Origin {
     pub standing: Option<Standing>,
 }
 
-impl Origin {
+impl FileIdentity {
     /// Fails if these files may be the only copy of a committed entry.
     fn check_not_newer(&self, cluster: &PeerMembers, survey: &Survey) -> Result<(), Obstacle> {
         let is_newer = survey.current_standings(cluster.cluster_id).any(|other| self.is_newer_than(other));
@@ -134,7 +134,7 @@ impl Origin {
 impl Remains {
     /// Files of which only the owner of the log is known.
     pub fn of(cluster_id: u64, member_id: MemberId) -> Self {
-        Self::Files(Origin { owner: Some((cluster_id, member_id)), ..Origin::default() })
+        Self::Files(FileIdentity { owner: Some((cluster_id, member_id)), ..FileIdentity::default() })
     }
 }
 
@@ -334,7 +334,7 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
 
 /// The id that must be out of the cluster before these files are moved. That is the id of `listed`, the entry at this
 /// member's address, unless an operator has replaced the files' owner by `listed` already.
-fn replaced_id(origin: &Origin, cluster: &PeerMembers, listed: &Member) -> Result<MemberId, Obstacle> {
+fn replaced_id(origin: &FileIdentity, cluster: &PeerMembers, listed: &Member) -> Result<MemberId, Obstacle> {
     if origin.history.zip(cluster.history).is_some_and(|(own, its)| own != its) {
         // Only a seat that `kvorumutl recover` has kept for the owner of the files leads into another history.
         let owner = match origin.owner {

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 pub use error::SetupError;
 pub use incoming::{Accepted, Checks, IncomingTls};
-pub use lifetimes::{Lifetime, Lifetimes, Origin};
+pub use lifetimes::{CertificateSource, Lifetime, Lifetimes};
 pub use options::TlsOptions;
 pub use outgoing::{OutgoingTls, is_unknown_authority};
 pub use self_signed::self_signed;

@@ -31,7 +31,7 @@ pub use self::convert::{UnreadableChange, decode_conf_change};
 use self::convert::{
     from_raft_conf_state, to_raft_conf_state, to_raft_entry, to_raft_hard_state, to_raft_message, translate_conf_change,
 };
-pub use self::fences::{DataLoss, InvalidMessage, Refusal};
+pub use self::fences::{DataLoss, InvalidMessage, MessageError};
 use self::history::KnownHistory;
 pub use self::history::{lacks_committed_entry, lacks_confirmed_entries};
 use self::marks::Mark;
@@ -383,10 +383,10 @@ impl Consensus {
     /// # Errors
     /// The message is invalid, or proves that data was lost. It is dropped. A report that this member has lost entries
     /// keeps it out of all majorities for a while.
-    pub fn handle_message(&mut self, message: raftpb::Message) -> Result<(), Refusal> {
+    pub fn handle_message(&mut self, message: raftpb::Message) -> Result<(), MessageError> {
         let checked = self.check_history(&message).and_then(|()| fences::check_incoming(&message, &self.raw));
         let checked = checked.and_then(|kind| self.check_tail(&message).map(|()| kind));
-        if matches!(checked, Err(Refusal::DataLoss(DataLoss::Here { .. }))) {
+        if matches!(checked, Err(MessageError::DataLoss(DataLoss::Here { .. }))) {
             self.record_reported_loss();
         }
         let kind = checked.map_err(|refusal| self.blame_restore(refusal))?;

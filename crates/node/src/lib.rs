@@ -25,8 +25,8 @@ pub mod request_ids;
 pub mod restart;
 
 pub use consensus::{
-    Consensus, ConsensusConfig, DataLoss, HardState, InvalidMessage, LogEntry, PeerProgress, Persist, RaftError,
-    ReadIndex, ReadState, Refusal, Role, SnapshotPosition, Start, VotingFloor, WantedEntries,
+    Consensus, ConsensusConfig, DataLoss, HardState, InvalidMessage, LogEntry, MessageError, PeerProgress, Persist,
+    RaftError, ReadIndex, ReadState, Role, SnapshotPosition, Start, VotingFloor, WantedEntries,
 };
 pub use lease_extensions::LeaseExtensions;
 pub use lease_timers::LeaseTimers;

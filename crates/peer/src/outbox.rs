@@ -31,15 +31,15 @@ const ENTRY_HEAD_BYTES: usize = 6;
 const JOINED_BYTES_MAX: usize = APPEND_MESSAGE_BYTES_MAX as usize;
 
 /// A queue that is bounded in messages and in bytes.
-pub struct Queue {
+pub struct SendQueue {
     messages: VecDeque<(usize, Message)>,
     bytes: usize,
     messages_max: usize,
 }
 
-impl Queue {
-    pub fn new(messages_max: usize) -> Queue {
-        Queue { messages: VecDeque::new(), bytes: 0, messages_max }
+impl SendQueue {
+    pub fn new(messages_max: usize) -> SendQueue {
+        SendQueue { messages: VecDeque::new(), bytes: 0, messages_max }
     }
 
     /// Merges `message` into the last queued message and returns `None`, or returns `message` if they cannot be merged.
@@ -126,7 +126,7 @@ pub struct Outbox {
 }
 
 struct OutboxState {
-    queue: Queue,
+    queue: SendQueue,
     /// The serial number of the connection that currently drains the queue, if any.
     reader: Option<u64>,
     connections: u64,
@@ -149,7 +149,7 @@ impl OutboxState {
 
 impl Outbox {
     pub fn new(kind: StreamKind) -> Outbox {
-        let queue = Queue::new(PEER_QUEUE_MESSAGES_MAX);
+        let queue = SendQueue::new(PEER_QUEUE_MESSAGES_MAX);
         Outbox {
             kind,
             state: Mutex::new(OutboxState { queue, reader: None, connections: 0, is_closed: false, waker: None }),
@@ -353,7 +353,7 @@ mod tests {
 
     /// The messages that are sent if all of these are queued first.
     fn merged(messages: impl IntoIterator<Item = Message>) -> Vec<Message> {
-        let mut queue = Queue::new(PEER_QUEUE_MESSAGES_MAX);
+        let mut queue = SendQueue::new(PEER_QUEUE_MESSAGES_MAX);
         for message in messages {
             if let Some(message) = queue.join(message) {
                 assert!(queue.push(message));
@@ -390,7 +390,7 @@ mod tests {
 
     #[test]
     fn joined_appends_stay_within_the_message_size() {
-        let mut queue = Queue::new(PEER_QUEUE_MESSAGES_MAX);
+        let mut queue = SendQueue::new(PEER_QUEUE_MESSAGES_MAX);
         for index in 0..100_000 {
             if let Some(message) = queue.join(append(index, index + 1..index + 2, 0)) {
                 assert!(queue.push(message));
@@ -406,7 +406,7 @@ mod tests {
         let context = |bytes| Message { context: Some(vec![0; bytes].into()), ..Message::default() };
         // The field's number and length take four bytes.
         for (message, count) in [(context(1), 4096), (context((1 << 20) - 4), 64), (context((1 << 20) - 3), 63)] {
-            let mut queue = Queue::new(PEER_QUEUE_MESSAGES_MAX);
+            let mut queue = SendQueue::new(PEER_QUEUE_MESSAGES_MAX);
             assert_eq!((0..5000).position(|_| !queue.push(message.clone())), Some(count));
         }
     }

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::framing::{Decoder, StreamKind};
 use super::http_client::{self, Connection, arrived_piece, collect, next_piece, request};
 use super::identity::{self, CLUSTER_ID_MISMATCH, INCOMPATIBLE_VERSION, OTHER_RECIPIENT};
-use super::outbox::{Outbox, Queue, SendOutcome};
+use super::outbox::{Outbox, SendOutcome, SendQueue};
 use super::status::{PeerStatus, Reachability};
 use super::{Arrival, DIAL_INTERVAL, SharedTransport, SnapshotSource, snapshot};
 use super::{Dialect, PeerRelease, REFUSAL_GRACE, origin, redial_pause};
@@ -69,7 +69,7 @@ struct Streams {
 
 /// The queue of messages that are sent as one HTTP POST each, because no stream to the peer is open.
 struct Pipeline {
-    queue: Mutex<Queue>,
+    queue: Mutex<SendQueue>,
     wake: Notify,
 }
 
@@ -115,7 +115,7 @@ impl Remote {
             urls: Mutex::new(UrlRotation { urls, current: 0 }),
             status: Arc::new(PeerStatus::new(member_id, Arc::clone(&shared.answers))),
             streams,
-            pipeline: Pipeline { queue: Mutex::new(Queue::new(PEER_PIPELINE_MESSAGES_MAX)), wake: Notify::new() },
+            pipeline: Pipeline { queue: Mutex::new(SendQueue::new(PEER_PIPELINE_MESSAGES_MAX)), wake: Notify::new() },
             drop_logs: RepeatLimit::per_second(1),
             refusal_logs: RepeatLimit::per_minute(1),
             streams_read: AtomicUsize::new(0),

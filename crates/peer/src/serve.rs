@@ -38,14 +38,14 @@ const BOLT_PATH: &str = DatabaseFormat::Bolt.path();
 const RECORDS_PATH: &str = DatabaseFormat::Records.path();
 
 /// Why a raft message is refused. Each reason has a text for the response, which is etcd's text where etcd has one.
-pub(crate) enum Refusal {
+pub(crate) enum DeliveryError {
     RemovedSender,
     OtherMember,
     /// The message is a `MsgSnap` without its database. A snapshot must be posted to `/raft/snapshot`.
     NoDatabase,
 }
 
-impl Refusal {
+impl DeliveryError {
     fn text(&self) -> &'static str {
         match self {
             Self::RemovedSender => "cannot process message from removed member",
@@ -65,7 +65,7 @@ impl Refusal {
 
 impl SharedTransport {
     /// Checks that the sender is not a removed member, and that the message is for this member.
-    pub fn check(&self, message: &Message) -> Result<(), Refusal> {
+    pub fn check(&self, message: &Message) -> Result<(), DeliveryError> {
         let local = || to_hex(self.config.member_id);
         if self.events.is_removed(message.sender()) {
             let local = local();
@@ -79,7 +79,7 @@ impl SharedTransport {
                     "rejected Raft message from removed member"
                 );
             });
-            return Err(Refusal::RemovedSender);
+            return Err(DeliveryError::RemovedSender);
         }
 
         if message.recipient() != self.config.member_id {
@@ -96,15 +96,15 @@ impl SharedTransport {
                     "rejected Raft message to mismatch member"
                 );
             });
-            return Err(Refusal::OtherMember);
+            return Err(DeliveryError::OtherMember);
         }
         Ok(())
     }
 
     /// Checks a message that arrived without a database: applies [`Self::check`], and also refuses a `MsgSnap`.
-    pub fn admit(&self, message: &Message) -> Result<(), Refusal> {
+    pub fn admit(&self, message: &Message) -> Result<(), DeliveryError> {
         self.check(message)?;
-        if message.r#type() == MessageType::MsgSnap { Err(Refusal::NoDatabase) } else { Ok(()) }
+        if message.r#type() == MessageType::MsgSnap { Err(DeliveryError::NoDatabase) } else { Ok(()) }
     }
 }
 

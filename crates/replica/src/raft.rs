@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kvorum_api::{EtcdError, LeaseId, LogIndex, MemberId, Term, WhileUndecided, raftpb};
 use kvorum_base::clock::MemberTime;
-use kvorum_node::{Consensus, DataLoss, InvalidMessage, Persist, RaftError, ReadIndex, Refusal, RequestIds, Role};
+use kvorum_node::{Consensus, DataLoss, InvalidMessage, MessageError, Persist, RaftError, ReadIndex, RequestIds, Role};
 use kvorum_store::{Caller, auth};
 
 use self::changes::Change;
@@ -333,8 +333,8 @@ impl<W> Raft<W> {
         let from = message.sender();
         match self.consensus.handle_message(message) {
             Ok(()) => {}
-            Err(Refusal::DataLoss(loss)) => output.data_loss = Some((from, loss)),
-            Err(Refusal::Invalid(reason)) => output.refused_messages.push((from, reason)),
+            Err(MessageError::DataLoss(loss)) => output.data_loss = Some((from, loss)),
+            Err(MessageError::Invalid(reason)) => output.refused_messages.push((from, reason)),
         }
     }
 

@@ -50,7 +50,7 @@ pub struct JudgedLog {
 
 /// Why a member cannot start with its log.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum UnusableLog {
     #[error(transparent)]
     Database(#[from] OpenError),
     #[error(transparent)]
@@ -61,7 +61,7 @@ pub enum Refusal {
     Unfit(#[from] UnfitLog),
 }
 
-impl Refusal {
+impl UnusableLog {
     /// Whether a damaged or outdated file of the member would explain the refusal. Otherwise an operator has paired the
     /// wrong files, and must choose.
     pub fn is_loss(&self) -> bool {
@@ -81,7 +81,7 @@ pub fn judge(
     settings: &Settings,
     inspected: Inspected,
     database: &StoredDatabase,
-) -> Result<JudgedLog, Refusal> {
+) -> Result<JudgedLog, UnusableLog> {
     let judged = align(files, inspected, database, settings.syncs_log)?;
     match judged.pair.check(files) {
         Err(UnfitLog::LostEntries { .. }) if settings.flags.is_forced => {}

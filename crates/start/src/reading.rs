@@ -7,7 +7,7 @@ use std::fmt::Display;
 use kvorum_api::{HistoryName, LogIndex, MemberId, Position};
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::bootstrap::ClusterState;
-use kvorum_cluster::repair::{self, Origin, Room, Stage};
+use kvorum_cluster::repair::{self, FileIdentity, Room, Stage};
 use kvorum_cluster::rollback;
 use kvorum_cluster::survey::{Standing, Ticket};
 use kvorum_cluster::verdict::Data;
@@ -41,7 +41,8 @@ pub enum Contents {
 impl Contents {
     /// Files that a repair has given up, whatever they hold.
     pub(crate) fn of_interrupted_repair() -> Self {
-        let damage = Damage { text: INTERRUPTED.to_owned(), origin: Origin::default(), rebuild: Rebuild::Impossible };
+        let damage =
+            Damage { text: INTERRUPTED.to_owned(), origin: FileIdentity::default(), rebuild: Rebuild::Impossible };
         Self::Damaged(Box::new(damage))
     }
 }
@@ -60,7 +61,7 @@ pub struct OlderCopy {
 pub struct Damage {
     /// What is wrong, and what an operator can do without `--auto-repair`.
     pub text: String,
-    pub origin: Origin,
+    pub origin: FileIdentity,
     pub rebuild: Rebuild,
 }
 
@@ -294,7 +295,7 @@ fn is_log_complete(files: &MemberFiles, settings: &Settings) -> bool {
     Marks::read(files).is_ok_and(|marks| marks.fit()) && kvorum_disk::inspect(files, LogIndex::MAX).is_ok_and(replays)
 }
 
-fn origin_of(files: &MemberFiles, database: &impl Database, is_database_damaged: bool) -> Origin {
+fn origin_of(files: &MemberFiles, database: &impl Database, is_database_damaged: bool) -> FileIdentity {
     let history = HistoryFile::of(files).read().unwrap_or_default();
     let name = history.name.map(HistoryName);
     let inspected = kvorum_disk::inspect(files, LogIndex::MAX).ok();
@@ -324,7 +325,7 @@ fn origin_of(files: &MemberFiles, database: &impl Database, is_database_damaged:
     let is_blank = name == Some(HistoryName::ORIGINAL) && ends_in_bootstrap && history.terms.is_empty();
 
     let standing = Standing::of_history(owner.map(|owner| owner.node_id).unwrap_or_default(), &history);
-    Origin {
+    FileIdentity {
         owner: owner.map(|owner| (owner.cluster_id, owner.node_id)),
         members: database.iter().flat_map(|database| database.membership.members.keys()).copied().collect(),
         history: name.filter(|_| !is_blank),

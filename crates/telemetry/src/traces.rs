@@ -116,7 +116,7 @@ pub struct CallTrace {
     span: SpanContext,
     /// The client's span; invalid if there is none.
     parent: SpanId,
-    queue: Arc<Queue>,
+    queue: Arc<TraceSender>,
 }
 
 /// A traced call that has ended.
@@ -189,13 +189,13 @@ impl Drop for StreamTrace {
 }
 
 /// The way to the thread that sends traces.
-struct Queue {
+struct TraceSender {
     /// `None` once the member stops.
     sender: Mutex<Option<mpsc::Sender<TracedCall>>>,
     metrics: Arc<Metrics>,
 }
 
-impl Queue {
+impl TraceSender {
     fn is_full(&self) -> bool {
         self.sender.lock().as_ref().is_none_or(|sender| sender.capacity() == 0)
     }
@@ -206,7 +206,7 @@ pub struct Traces {
     rate_per_million: u64,
     propagator: TraceContextPropagator,
     ids: RandomIdGenerator,
-    queue: Arc<Queue>,
+    queue: Arc<TraceSender>,
     /// Fails once the thread has ended.
     end: Mutex<threads::Receiver<()>>,
 }
@@ -229,7 +229,7 @@ impl Traces {
             rate_per_million: u64::try_from(config.sampling_rate_per_million).unwrap_or(0),
             propagator: TraceContextPropagator::new(),
             ids: RandomIdGenerator::default(),
-            queue: Arc::new(Queue { sender: Mutex::new(Some(sender)), metrics: Arc::clone(metrics) }),
+            queue: Arc::new(TraceSender { sender: Mutex::new(Some(sender)), metrics: Arc::clone(metrics) }),
             end: Mutex::new(end),
         })
     }

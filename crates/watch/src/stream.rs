@@ -32,7 +32,7 @@ const WAITING_MAX: usize = 1024;
 
 /// Why a watcher is not created. The text is etcd's `cancel_reason`.
 #[derive(Debug, thiserror::Error)]
-enum Refusal {
+enum CreateError {
     /// The permission check ([`WatchGate`]) has refused the watcher, with this reason.
     #[error("{0}")]
     Gate(String),
@@ -260,10 +260,10 @@ impl OpenStream<'_> {
         &self,
         stream: &mut super::state::StreamState,
         request: &WatchCreateRequest,
-    ) -> Result<(i64, Option<Arc<str>>, Watch), Refusal> {
+    ) -> Result<(i64, Option<Arc<str>>, Watch), CreateError> {
         // An empty key means the smallest key.
         let key: &[u8] = if request.key.is_empty() { b"\0" } else { &request.key };
-        let user = (self.gate)(key, &request.range_end).map_err(Refusal::Gate)?;
+        let user = (self.gate)(key, &request.range_end).map_err(CreateError::Gate)?;
         if request.start_revision < 0 {
             return Err(EtcdError::Compacted.into());
         }
@@ -271,7 +271,7 @@ impl OpenStream<'_> {
         let end = match &request.range_end[..] {
             [] => WatchEnd::Single,
             [0] => WatchEnd::Unbounded,
-            end if key >= end => return Err(Refusal::EmptyRange),
+            end if key >= end => return Err(CreateError::EmptyRange),
             end => WatchEnd::Before(Arc::from(end)),
         };
 
@@ -282,7 +282,7 @@ impl OpenStream<'_> {
             stream.next_id += 1;
             stream.next_id - 1
         } else if stream.watches.contains_key(&request.watch_id) {
-            return Err(Refusal::DuplicateId);
+            return Err(CreateError::DuplicateId);
         } else {
             request.watch_id
         };

@@ -5,7 +5,7 @@
 //! member refuses a database without a log, so it cannot start on an incomplete restore. A restore never removes or
 //! overwrites the operator's files.
 //!
-//! The data directory also gets an *origin* ([`Origin`]): a file that records the restored revision, and the timeline
+//! The data directory also gets an *origin* ([`OriginMark`]): a file that records the restored revision, and the timeline
 //! if the source was an archive. The archiver uses the origin to tell the restored history from earlier ones.
 
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_api::MemberId;
-use kvorum_archive::Origin;
+use kvorum_archive::OriginMark;
 use kvorum_base::{ids, urls};
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, ClusterState, InitialCluster};
@@ -86,7 +86,12 @@ impl NewMember {
 
     /// Completes the temporary directories around the imported database `generation`: puts the new cluster's members
     /// into the database, and writes `origin`, the log and the snapshot file. Everything is durable afterwards.
-    pub(super) fn complete(&self, generation: Generation, paths: &MemberPaths, origin: Origin) -> Result<(), Failure> {
+    pub(super) fn complete(
+        &self,
+        generation: Generation,
+        paths: &MemberPaths,
+        origin: OriginMark,
+    ) -> Result<(), Failure> {
         let cluster = NewCluster { founders: &self.initial_members };
         cluster.rewrite_database(&generation).map_err(|error| to_failure(&error))?;
         generation.repeat_commit().map_err(|error| to_failure(&error))?;

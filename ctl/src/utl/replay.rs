@@ -11,7 +11,7 @@ use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::directory::pair::UnfitLog;
 use kvorum_disk::{Generation, MemberFiles};
 use kvorum_node::restart;
-use kvorum_start::log::{self, JudgedLog, Refusal, StoredDatabase};
+use kvorum_start::log::{self, JudgedLog, StoredDatabase, UnusableLog};
 use kvorum_store::{Backend, Effects, Position, ReplyTo, StoreConfig, Writer, decode_deep_request};
 
 use super::{log_info, log_warning, to_failure};
@@ -79,11 +79,11 @@ pub(super) enum NoLog {
     #[error("the file is a copy, not the database that a member would start from")]
     Copy,
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] UnusableLog),
 }
 
 /// Fails if a starting member would refuse to replay the write-ahead log in `places` onto `database`.
-pub(super) fn check_log(places: &MemberPaths, database: &Generation, is_received: bool) -> Result<(), Refusal> {
+pub(super) fn check_log(places: &MemberPaths, database: &Generation, is_received: bool) -> Result<(), UnusableLog> {
     let files = MemberFiles::real(places.clone());
     Ok(aligned_log(&files, database, is_received)?.pair.check(&files)?)
 }
@@ -97,12 +97,12 @@ fn read_log(file: &DatabaseFile, database: &Generation) -> Result<Vec<Entry>, No
             let message = "the member's log is damaged, or an older copy: writes that were acknowledged are missing";
             log_warning(message, &[("last-index", last.to_string()), ("stored-index", stored.to_string())]);
         }
-        checked => checked.map_err(Refusal::from)?,
+        checked => checked.map_err(UnusableLog::from)?,
     }
     Ok(log.into_committed(pair.owner, pair.applied))
 }
 
-fn aligned_log(files: &MemberFiles, database: &Generation, is_received: bool) -> Result<JudgedLog, Refusal> {
+fn aligned_log(files: &MemberFiles, database: &Generation, is_received: bool) -> Result<JudgedLog, UnusableLog> {
     let database = StoredDatabase { position: Some(restart::read_position(database)?), is_received };
     Ok(log::align(files, kvorum_disk::inspect(files, database.applied())?, &database, true)?)
 }

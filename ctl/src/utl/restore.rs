@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use kvorum_api::raftpb::Entry;
-use kvorum_archive::Origin;
+use kvorum_archive::OriginMark;
 use kvorum_base::golang;
 use kvorum_disk::bolt::{BoltError, snapshot};
 use kvorum_disk::database_file::{self, DatabaseFile, DatabaseFileError};
@@ -166,5 +166,5 @@ fn build(
         generation.commit(&CommitBatch { sequence: 1, operations }).map_err(|error| to_failure(&error))?;
         log_info("marking revision compacted", &[("revision", bumped.to_string())]);
     }
-    member.complete(generation, paths, Origin::Restored { timeline: None, revision: latest })
+    member.complete(generation, paths, OriginMark::Restored { timeline: None, revision: latest })
 }

@@ -5,7 +5,7 @@ mod writer;
 use std::path::Path;
 use std::sync::Arc;
 
-use kvorum_archive::{Origin, Point, Step, remove_compacted};
+use kvorum_archive::{OriginMark, Point, Step, remove_compacted};
 use kvorum_base::{golang, ids, units};
 use kvorum_disk::directory::{INCOMPLETE_SUFFIX, StagedMember};
 use kvorum_disk::file::sync_name;
@@ -99,7 +99,7 @@ impl Restore<'_> {
         let paths = staged.paths().clone();
         let staged = Unfinished::new(staged)?;
         let generation = self.write_database(&paths.backend()).await?;
-        member.complete(generation, &paths, Origin::Restored { timeline: Some(timeline), revision })?;
+        member.complete(generation, &paths, OriginMark::Restored { timeline: Some(timeline), revision })?;
         staged.finish(StagedMember::finish).map_err(|error| to_failure(&error))?;
         Ok(member.cluster_id)
     }

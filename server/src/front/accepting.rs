@@ -19,7 +19,7 @@ use crate::front::turning_away::wait_for_first_bytes;
 use crate::limits::{CONNECTION_STANDSTILL, DIAGNOSIS_CONNECTIONS_MAX, MEMORY_CHECK_INTERVAL, WAITING_CONNECTIONS_MAX};
 use crate::member::core::Core;
 use crate::member::core::lifecycle::Lifecycle;
-use crate::member::core::outages::Refusal;
+use crate::member::core::outages::ClientTreatment;
 use crate::memory::Budget;
 
 pub type Listeners = Vec<OpenPort>;
@@ -130,7 +130,7 @@ impl Entrance {
     }
 
     fn is_open(&self) -> bool {
-        self.port.serves == PortContent::Metrics || self.lifecycle.outages.refusal() != Some(Refusal::Queue)
+        self.port.serves == PortContent::Metrics || self.lifecycle.outages.refusal() != Some(ClientTreatment::Queue)
     }
 
     async fn accept(&self) -> TcpStream {
@@ -181,7 +181,7 @@ impl Entrance {
         let (port, permit) = {
             let turn = pin!(async {
                 let permit = permit.await?;
-                self.lifecycle.outages.until(|refusal| refusal != Some(Refusal::Queue)).await;
+                self.lifecycle.outages.until(|refusal| refusal != Some(ClientTreatment::Queue)).await;
                 Some((Arc::clone(&self.port), permit))
             });
             let diagnosis = async {

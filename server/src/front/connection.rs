@@ -37,7 +37,7 @@ use crate::limits::{
     CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, GO_AWAY_MILLISECONDS, REQUEST_END_SECONDS_MAX,
     SEND_BUFFER_BYTES_MAX,
 };
-use crate::member::core::outages::Refusal;
+use crate::member::core::outages::ClientTreatment;
 use crate::memory::Account;
 
 /// Requests accepted from one connection before other tasks of the thread run.
@@ -158,7 +158,8 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let mut stopping = false;
     // Calls that are under way when the member begins to look dead get a moment to end.
     let lifecycle = Arc::clone(&dispatcher.context.core.lifecycle);
-    let mut outage = pin!(lifecycle.outages.until(|refusal| refusal == Some(Refusal::LookDead) && !outlasts_outage));
+    let mut outage =
+        pin!(lifecycle.outages.until(|refusal| refusal == Some(ClientTreatment::LookDead) && !outlasts_outage));
     let mut closes_at = None;
     // For h2 the handshake is done after the preface, and it would wait for the client's settings forever.
     let mut settings_due = Some(Box::pin(tokio::time::sleep(config.limits.preface_time)));

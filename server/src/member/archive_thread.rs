@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use kvorum_api::kvorumpb::incident;
 use kvorum_api::{LogIndex, Term};
 use kvorum_archive::location::Location;
-use kvorum_archive::{Archiver, Beginning, Cipher, Config, Event, Member, Objects, Origin};
+use kvorum_archive::{Archiver, Beginning, Cipher, Config, Event, Member, Objects, OriginMark};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_disk::{LmdbBackend, RealFileSystem};
@@ -51,7 +51,7 @@ pub struct Destination {
 
 impl Destination {
     /// Gives the member its archiver. Must be called before the first entry is applied.
-    pub fn attach(self, core: &Arc<Core>, backend: &Arc<LmdbBackend>, log_folder: PathBuf, origin: Option<Origin>) {
+    pub fn attach(self, core: &Arc<Core>, backend: &Arc<LmdbBackend>, log_folder: PathBuf, origin: Option<OriginMark>) {
         let tap = core.archive.as_ref().expect("a member with an archive has a tap");
         core.machine().writer().record_changes();
 

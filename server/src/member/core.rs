@@ -472,8 +472,8 @@ impl Core {
     }
 
     /// How this member refuses clients that it cannot serve. The only voter has nobody to send them to.
-    pub fn refusal_of_clients(&self) -> outages::Refusal {
-        if self.status.is_alone() { outages::Refusal::Error } else { outages::Refusal::LookDead }
+    pub fn refusal_of_clients(&self) -> outages::ClientTreatment {
+        if self.status.is_alone() { outages::ClientTreatment::Error } else { outages::ClientTreatment::LookDead }
     }
 
     /// Says what keeps this member from having a leader.

@@ -13,7 +13,7 @@ use kvorum_api::{EtcdError, MemberId};
 use kvorum_store::{Downgrade, Member, Version};
 
 use crate::member::core::Core;
-use crate::member::core::outages::{Outage, Refusal};
+use crate::member::core::outages::{ClientTreatment, Outage};
 use crate::member::corruption::{Checks, CoreView};
 use crate::member::diagnostics;
 use crate::member::lost_majority;
@@ -137,7 +137,7 @@ impl Housekeeping {
             tokio::time::sleep(self.core.config.request_timeout).await;
         }
         if !self.core.status.is_alone() {
-            self.core.lifecycle.outages.begin(Outage::Starting, Refusal::LookDead);
+            self.core.lifecycle.outages.begin(Outage::Starting, ClientTreatment::LookDead);
         }
         std::future::pending().await
     }

@@ -17,7 +17,7 @@ use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_telemetry::findings::{Cause, catalog};
 
 use crate::member::core::Core;
-use crate::member::core::outages::{Outage, Refusal};
+use crate::member::core::outages::{ClientTreatment, Outage};
 use crate::member::membership_changes;
 use crate::member::own_files::{CHECK_INTERVAL, LostPath, Paths, REMINDER_INTERVAL};
 
@@ -50,7 +50,7 @@ pub fn watch(core: &Core) {
                 }
                 // A leader would have sent a heartbeat during the third election timeout.
                 if pause.has_lasted(core, 3) {
-                    core.lifecycle.outages.begin(Outage::LostFiles, Refusal::Error);
+                    core.lifecycle.outages.begin(Outage::LostFiles, ClientTreatment::Error);
                 }
                 pause.remind(&loss);
             }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::member::archived_data::ArchiveLookup;
 use crate::member::core::Core;
-use crate::member::core::outages::{Outage, Refusal};
+use crate::member::core::outages::{ClientTreatment, Outage};
 use crate::member::data_loss;
 use crate::member::peer_bridge::PeerBridge;
 
@@ -144,7 +144,7 @@ impl MisplacedDataCheck {
                 {
                     let error = verdict.explain(&evidence);
                     tracing::error!(error, "refusing clients until this member's cluster has a leader");
-                    outages.begin(Outage::ReplacedCluster, Refusal::LookDead);
+                    outages.begin(Outage::ReplacedCluster, ClientTreatment::LookDead);
                 }
                 Verdict::Wait(_) => {}
                 _ if is_suspected => return data_loss::stop(&self.core, &verdict, &evidence),

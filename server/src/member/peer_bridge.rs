@@ -65,7 +65,7 @@ pub struct PeerBridge {
     is_checking_report: AtomicBool,
     snapshots: Snapshots,
     hashes: HashLimiter,
-    /// The terms on which this member has last returned from an older copy of its disk. Others may still need them.
+    /// The conditions on which this member has last returned from an older copy of its disk. Others may still need them.
     resumption: Option<Resumption>,
 }
 

@@ -1,7 +1,7 @@
 //! What a start does about the archive (`--archive`). Nothing here writes to the archive, and an archive that does not
 //! answer never keeps a cluster from starting.
 
-use kvorum_archive::Origin;
+use kvorum_archive::OriginMark;
 use kvorum_archive::location::{Access, Location};
 use kvorum_config::Config;
 
@@ -28,5 +28,5 @@ pub fn mark_as_forced(config: &Config, core: &Core) -> Result<(), StartError> {
         let raft = core.raft();
         (raft.consensus().last_index(), raft.consensus().term())
     };
-    Origin::Forced { index, term }.write(&config.member_dir()).map_err(StartError::of)
+    OriginMark::Forced { index, term }.write(&config.member_dir()).map_err(StartError::of)
 }

@@ -7,7 +7,7 @@ use kvorum_config::Config;
 use kvorum_disk::{MemberFiles, directory};
 use kvorum_node::restart::read_position;
 use kvorum_start::Settings;
-use kvorum_start::log::{self, JudgedLog, Refusal, StoredDatabase};
+use kvorum_start::log::{self, JudgedLog, StoredDatabase, UnusableLog};
 use kvorum_start::reading::Fault;
 use kvorum_store::Backend;
 
@@ -23,7 +23,7 @@ pub fn examine(config: &Config, settings: &Settings) -> Result<JudgedLog, Fault>
 }
 
 /// Checks the log beside a database of etcd, as the start will after the conversion. Takes no lock.
-pub fn check_log(config: &Config, settings: &Settings, database: &dyn Backend) -> Result<JudgedLog, Refusal> {
+pub fn check_log(config: &Config, settings: &Settings, database: &dyn Backend) -> Result<JudgedLog, UnusableLog> {
     let files = MemberFiles::real(config.member_paths());
     let database = StoredDatabase { position: Some(read_position(database)?), is_received: false };
     let mut judged = log::judge(&files, settings, kvorum_disk::inspect(&files, database.applied())?, &database)?;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::model::{Reply, Request};
 use super::witness::Witness;
-use super::{History, NANOSECONDS_PER_SECOND, Outcome, Refusal, Time, Violation};
+use super::{History, NANOSECONDS_PER_SECOND, Outcome, StoreError, Time, Violation};
 
 const GUARANTEE: &str = "lease not early";
 
@@ -77,7 +77,7 @@ pub fn check(history: &History, witness: &Witness, tolerance: Time) -> Result<()
         check_promise(expiry.lease, expiry.seen, &how)?;
     }
     for operation in &history.operations {
-        if let (Request::LeaseKeepAlive { id }, Outcome::Refused(Refusal::LeaseNotFound)) =
+        if let (Request::LeaseKeepAlive { id }, Outcome::Refused(StoreError::LeaseNotFound)) =
             (&operation.request, &operation.outcome)
             && was_granted_before(history, *id, operation.call)
         {

@@ -32,7 +32,7 @@ pub enum Outcome {
     /// Executed. `revision` is the reply header's.
     Done { revision: i64, reply: Reply },
     /// Refused because of what the store held. That is an observation, like a read.
-    Refused(Refusal),
+    Refused(StoreError),
     /// Certainly without effect; nothing is learned from it.
     NotTaken,
     /// No answer, or an ambiguous error: the request may have been executed at any time after the call, or never.
@@ -41,7 +41,7 @@ pub enum Outcome {
 
 /// A refusal that says something about the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum StoreError {
     LeaseNotFound,
     LeaseExists,
 }

@@ -743,7 +743,8 @@ fn first_refusal(history: &History, lease: i64) -> Time {
     let grants = history.operations.iter().filter(|operation| operation.request.grants(lease));
     let granted = grants.map(|grant| grant.call).min().unwrap_or(0);
     let refused = history.operations.iter().filter(|operation| {
-        operation.outcome == Outcome::Refused(super::Refusal::LeaseNotFound) && names_lease(&operation.request, lease)
+        operation.outcome == Outcome::Refused(super::StoreError::LeaseNotFound)
+            && names_lease(&operation.request, lease)
     });
     refused.filter(|operation| operation.call > granted).map(|operation| operation.end).min().unwrap_or(Time::MAX)
 }

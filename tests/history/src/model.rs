@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::Refusal;
+use super::StoreError;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyValue {
@@ -165,7 +165,7 @@ pub enum LeaseStep {
 /// What a request would change in the model, and its answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    pub answer: Result<Reply, Refusal>,
+    pub answer: Result<Reply, StoreError>,
     pub events: Vec<Event>,
     pub lease: Option<LeaseStep>,
 }
@@ -175,7 +175,7 @@ impl Plan {
         Self { answer: Ok(reply), events: Vec::new(), lease: None }
     }
 
-    fn refused(refusal: Refusal) -> Self {
+    fn refused(refusal: StoreError) -> Self {
         Self { answer: Err(refusal), events: Vec::new(), lease: None }
     }
 }
@@ -206,7 +206,7 @@ impl Model {
     pub fn plan(&self, request: &Request) -> Plan {
         match request {
             Request::LeaseGrant { id, ttl_seconds } => match self.leases.contains_key(id) {
-                true => Plan::refused(Refusal::LeaseExists),
+                true => Plan::refused(StoreError::LeaseExists),
                 false => Plan {
                     answer: Ok(Reply::LeaseGrant { ttl_seconds: *ttl_seconds }),
                     events: Vec::new(),
@@ -215,7 +215,7 @@ impl Model {
             },
             Request::LeaseRevoke { id } => match self.end_lease(*id) {
                 Some(plan) => plan,
-                None => Plan::refused(Refusal::LeaseNotFound),
+                None => Plan::refused(StoreError::LeaseNotFound),
             },
             Request::LeaseKeepAlive { .. } => Plan::reading(Reply::LeaseKeepAlive { ttl_seconds: 0 }),
             _ => {
@@ -283,7 +283,7 @@ impl Model {
 struct Session<'m> {
     model: &'m Model,
     changes: Vec<Event>,
-    refusal: Option<Refusal>,
+    refusal: Option<StoreError>,
 }
 
 impl Session<'_> {
@@ -305,7 +305,7 @@ impl Session<'_> {
 
     fn put(&mut self, key: &Bytes, value: &Bytes, lease: i64) -> Reply {
         if lease != 0 && !self.model.has_lease(lease) {
-            self.refusal = Some(Refusal::LeaseNotFound);
+            self.refusal = Some(StoreError::LeaseNotFound);
         }
         let mod_revision = self.model.revision + 1;
         let (create_revision, version) = match self.find(key) {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_client::Config;
-use kvorum_history::{Compare, Interval, Model, Outcome, Refusal, Relation, Reply, Request, Target};
+use kvorum_history::{Compare, Interval, Model, Outcome, Relation, Reply, Request, StoreError, Target};
 use kvorum_testkit::Client;
 use kvorum_testkit::wait::LONG;
 
@@ -216,7 +216,7 @@ impl Task {
     }
 
     fn accept(&self, answer: &Answer) {
-        let is_normal = answer.error.is_none() || answer.outcome == Outcome::Refused(Refusal::LeaseNotFound);
+        let is_normal = answer.error.is_none() || answer.outcome == Outcome::Refused(StoreError::LeaseNotFound);
         assert!(is_normal || matches!(self.load.pace, Pace::Light(_)), "task {}: {answer:?}", self.number);
     }
 

@@ -29,7 +29,7 @@ pub const REFUSED_KEY: &str = "refused";
 pub const GARBLED_KEY: &str = "garbled";
 
 #[derive(Clone, Copy, Debug, Default)]
-pub enum Refusal {
+pub enum RefusalTiming {
     #[default]
     AtCreation,
     AfterCreation,

@@ -10,7 +10,7 @@ use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use prost::Message as _;
 
 use super::ClusterState;
-use super::streams::{REFUSED_KEY, Refusal};
+use super::streams::{REFUSED_KEY, RefusalTiming};
 use crate::simulation::below;
 use crate::simulation::store::{Store, covers};
 use crate::{Event, EventExt, ResponseHeader};
@@ -64,10 +64,10 @@ impl Watches {
             let cancel_reason = permitted.err().unwrap_or(EtcdError::InvalidAuthToken).text().to_owned();
             let refused = WatchResponse { canceled: true, cancel_reason, ..answer(state, self.member, id) };
             return match state.refusal {
-                Refusal::AtCreation => {
+                RefusalTiming::AtCreation => {
                     self.control.push_back(WatchResponse { watch_id: NO_ID, created: true, ..refused })
                 }
-                Refusal::AfterCreation => self.control.extend([created, refused]),
+                RefusalTiming::AfterCreation => self.control.extend([created, refused]),
             };
         }
 

@@ -9,7 +9,7 @@ use super::{Command, WatchProtocol};
 use crate::connection::Connection;
 use crate::error::{Error, ErrorKind, EtcdError};
 use crate::response::{Event, EventExt, ResponseHeader};
-use crate::streaming::{Origin, StreamId};
+use crate::streaming::{SourceStream, StreamId};
 use crate::watched_members::Watched;
 use crate::watcher::entry::{WatchEntry, WatchState};
 use crate::watcher::history::readable;
@@ -21,7 +21,7 @@ impl WatchProtocol {
     pub(super) fn handle_created(
         &mut self,
         message: Message,
-        origin: Origin,
+        origin: SourceStream,
         connection: &Connection,
     ) -> Result<(), Error> {
         let Some(stream_state) = self.streams.get_mut(&origin.stream) else { return Ok(()) };
@@ -47,7 +47,7 @@ impl WatchProtocol {
         &mut self,
         creation: &PendingCreate,
         message: &Message,
-        origin: Origin,
+        origin: SourceStream,
         connection: &Connection,
     ) -> Result<(), Error> {
         let Some(stream_state) = self.streams.get_mut(&origin.stream) else { return Ok(()) };

@@ -3,7 +3,7 @@
 
 use crate::connection::Connection;
 use crate::response::ResponseHeader;
-use crate::streaming::{Origin, StreamId};
+use crate::streaming::{SourceStream, StreamId};
 use crate::watcher::WatchError;
 use crate::watcher::history::{Arrival, Evidence, HistoryCheck, readable};
 use crate::watcher::versions::keeps_compacted_deletions;
@@ -18,7 +18,7 @@ impl WatchProtocol {
         number: u64,
         former: StreamId,
         header: ResponseHeader,
-        origin: Origin,
+        origin: SourceStream,
         connection: &Connection,
     ) {
         let Some(stream_state) = self.streams.get_mut(&origin.stream) else { return };

@@ -16,7 +16,7 @@ use crate::fault::{Fault, Unreadable};
 use crate::headers::{Identity, Segment};
 use crate::listing;
 use crate::member::Event;
-use crate::origin::Origin;
+use crate::origin::OriginMark;
 use crate::point::{Beginning, Gap, Point, to_microseconds};
 use crate::source::View;
 
@@ -77,8 +77,8 @@ pub(super) async fn attach(context: &Context, term: Term) -> Result<(SegmentWrit
     let was_archived = context.status().archived.is_some();
     let beginning = match (before_gap, config.origin.filter(|_| is_origin_new)) {
         (Some(head), _) => Beginning::Gap { after: head.end.as_stored() },
-        (None, Some(Origin::Restored { timeline, revision })) => Beginning::Restored { timeline, revision },
-        (None, Some(Origin::Forced { .. })) => Beginning::Forced,
+        (None, Some(OriginMark::Restored { timeline, revision })) => Beginning::Restored { timeline, revision },
+        (None, Some(OriginMark::Forced { .. })) => Beginning::Forced,
         (None, None) if heads.is_empty() && !is_any_unsound && !was_archived => Beginning::First,
         (None, None) => Beginning::Unproven,
     };
@@ -130,9 +130,9 @@ pub(super) fn relation(context: &Context, head: &Segment) -> Relation {
         Some(_) => Relation::Other,
         None => match context.config.origin.filter(|own| Some(*own) != head.timeline.origin) {
             None => Relation::MayBeSame,
-            Some(Origin::Restored { .. }) => Relation::OtherRestore,
+            Some(OriginMark::Restored { .. }) => Relation::OtherRestore,
             // A forced new cluster keeps its old log, so matching entries must not override its mark.
-            Some(Origin::Forced { .. }) => Relation::Other,
+            Some(OriginMark::Forced { .. }) => Relation::Other,
         },
     }
 }

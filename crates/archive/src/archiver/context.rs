@@ -20,7 +20,7 @@ use crate::headers::Witness;
 use crate::member::{Event, Member};
 use crate::names::Listing;
 use crate::objects::{Creation, FailureKind, KnownObject, ListRequest, Objects, Page, StoreError, transfer_time};
-use crate::origin::Origin;
+use crate::origin::OriginMark;
 use crate::point::{Gap, Point, from_microseconds, to_microseconds};
 use crate::probe::probe;
 use crate::source::{Position, View};
@@ -36,7 +36,7 @@ const FOLLOWER_KEEPS: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Config {
     pub cluster_id: u64,
-    pub origin: Option<Origin>,
+    pub origin: Option<OriginMark>,
     /// How long points stay restorable. `None` keeps every point forever.
     pub retention: Option<Duration>,
     /// The pause between two segments while the cluster changes.

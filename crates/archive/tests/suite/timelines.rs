@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kvorum_api::{LogIndex, Term};
-use kvorum_archive::{At, Beginning, Error, Origin};
+use kvorum_archive::{At, Beginning, Error, OriginMark};
 
 use crate::cluster::{Cluster, ready};
 
@@ -64,7 +64,7 @@ fn the_same_positions_do_not_prove_the_same_history() {
 /// A cluster was forced long ago, and a member that joined since has begun the timeline.
 #[test]
 fn the_name_of_a_history_counts_for_more_than_a_mark() {
-    let mark = Origin::Forced { index: LogIndex(9), term: Term(1) };
+    let mark = OriginMark::Forced { index: LogIndex(9), term: Term(1) };
     for (origin, name, timelines) in [(Some(mark), 7, 1), (None, 8, 2)] {
         let mut cluster = Cluster::new(4).start(1);
         *cluster.nodes[0].host.history.lock() = Some(kvorum_api::HistoryName(7));
@@ -81,9 +81,12 @@ fn the_name_of_a_history_counts_for_more_than_a_mark() {
 
 #[test]
 fn a_marked_cluster_begins_a_timeline_and_leaves_the_old_one_alone() {
-    let restored =
-        (Origin::Restored { timeline: Some(1), revision: 9 }, Beginning::Restored { timeline: Some(1), revision: 9 });
-    for (origin, beginning) in [restored, (Origin::Forced { index: LogIndex(9), term: Term(1) }, Beginning::Forced)] {
+    let restored = (
+        OriginMark::Restored { timeline: Some(1), revision: 9 },
+        Beginning::Restored { timeline: Some(1), revision: 9 },
+    );
+    for (origin, beginning) in [restored, (OriginMark::Forced { index: LogIndex(9), term: Term(1) }, Beginning::Forced)]
+    {
         let mut old = Cluster::new(4).start(1);
         old.work(3);
         old.check_latest(1);
@@ -162,12 +165,12 @@ fn a_deposed_leader_begins_no_timeline() {
 #[test]
 fn the_mark_is_kept_in_the_member_directory() {
     let folder = tempfile::tempdir().expect("a folder");
-    assert_eq!(Origin::read(folder.path()).expect("no file"), None);
+    assert_eq!(OriginMark::read(folder.path()).expect("no file"), None);
     for origin in
-        [Origin::Restored { timeline: None, revision: 5 }, Origin::Forced { index: LogIndex(1), term: Term(2) }]
+        [OriginMark::Restored { timeline: None, revision: 5 }, OriginMark::Forced { index: LogIndex(1), term: Term(2) }]
     {
         origin.write(folder.path()).expect("written");
-        assert_eq!(Origin::read(folder.path()).expect("read"), Some(origin));
+        assert_eq!(OriginMark::read(folder.path()).expect("read"), Some(origin));
     }
 }
 

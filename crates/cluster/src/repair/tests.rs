@@ -182,11 +182,11 @@ fn a_damaged_voter_keeps_running_while_the_quorum_needs_it() {
 #[test]
 fn files_without_a_log_stay_if_they_show_another_cluster_or_restore() {
     let step = |origin| next_step(&Local { remains: Remains::Files(origin), ..local() }, &three());
-    let foreign = Origin { members: [MemberId(9)].into(), ..Origin::default() };
+    let foreign = FileIdentity { members: [MemberId(9)].into(), ..FileIdentity::default() };
     assert_eq!(step(foreign), Step::StayOut(Obstacle::FilesOfOtherMember(member(1))));
-    let restored = Origin { history: Some(HistoryName(5)), ..Origin::default() };
+    let restored = FileIdentity { history: Some(HistoryName(5)), ..FileIdentity::default() };
     assert_eq!(step(restored), Step::StayOut(Obstacle::OtherHistory));
-    assert!(matches!(step(Origin { members: [OWN].into(), ..Origin::default() }), Step::Save(_)));
+    assert!(matches!(step(FileIdentity { members: [OWN].into(), ..FileIdentity::default() }), Step::Save(_)));
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn a_repair_does_not_join_a_cluster_that_was_forced_anew_since_it_began() {
 fn damaged_files_stay_if_the_quorum_went_on_without_their_entries() {
     let committed = Position { index: LogIndex(10), term: Term(2) };
     let standing = Some(Standing { committed, terms: vec![[2, 5, 22, 1]], ..Standing::default() });
-    let local = Local { remains: Remains::Files(Origin { standing, ..Origin::default() }), ..local() };
+    let local = Local { remains: Remains::Files(FileIdentity { standing, ..FileIdentity::default() }), ..local() };
     let step_if_term_began_at = |index| {
         let mut survey = three();
         third(&mut survey).terms = vec![[2, 5, 22, 1], [3, index, 33, 2]];
@@ -217,7 +217,7 @@ fn damaged_files_stay_if_the_quorum_went_on_without_their_entries() {
 fn a_repair_ends_if_the_quorum_loses_entries_before_the_removal() {
     let at = |index| Position { index: LogIndex(index), term: Term(2) };
     let standing = Some(Standing { committed: at(10), ..Standing::default() });
-    let mut local = Local { remains: Remains::Files(Origin { standing, ..Origin::default() }), ..local() };
+    let mut local = Local { remains: Remains::Files(FileIdentity { standing, ..FileIdentity::default() }), ..local() };
     let mut survey = three();
     third(&mut survey).last = at(10);
     local.note = Some(begun(&local, &survey));
@@ -245,8 +245,10 @@ fn a_damaged_voter_keeps_running_if_its_next_start_would_not_find_its_entry() {
 #[test]
 fn files_are_newer_than_a_quorum_whose_log_ends_before_their_last_commit() {
     let at = |term, index| Position { index: LogIndex(index), term: Term(term) };
-    let origin =
-        Origin { standing: Some(Standing { committed: at(900, 13), ..Standing::default() }), ..Origin::default() };
+    let origin = FileIdentity {
+        standing: Some(Standing { committed: at(900, 13), ..Standing::default() }),
+        ..FileIdentity::default()
+    };
     for (last, is_newer) in [(at(170, 50), true), (at(900, 12), true), (at(900, 13), false), (at(0, 0), false)] {
         assert_eq!(origin.is_newer_than(&Standing { last, ..Standing::default() }), is_newer, "{last:?}");
     }
@@ -302,7 +304,7 @@ fn damage_to_the_files_of_the_new_member_ends_the_repair() {
 
 #[test]
 fn an_old_log_that_a_rebuild_has_revealed_is_repaired_on_the_same_day() {
-    let origin = Origin { owner: Some((CLUSTER_ID, OWN)), members: [OWN].into(), ..Origin::default() };
+    let origin = FileIdentity { owner: Some((CLUSTER_ID, OWN)), members: [OWN].into(), ..FileIdentity::default() };
     let note = Some(Note { began_unix_seconds: local().unix_seconds, pending: None, is_rebuild: true });
     let local = Local { remains: Remains::Files(origin), note, ..local() };
     assert_eq!(begun(&local, &three()).began_unix_seconds, local.unix_seconds + 1);

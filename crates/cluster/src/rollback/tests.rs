@@ -49,7 +49,7 @@ fn of(witness: &mut Witness) -> &mut Standing {
 }
 
 #[test]
-fn the_terms_cover_all_that_any_voter_remembers() {
+fn the_conditions_cover_all_that_any_voter_remembers() {
     let step = step_after(|second, third| {
         of(second).term = Term(7);
         of(third).confirmed.insert(MemberId(1), LogIndex(35));
@@ -81,7 +81,7 @@ fn a_member_that_the_others_do_not_need_is_replaced() {
 }
 
 #[test]
-fn a_member_follows_only_terms_that_were_made_for_its_present_wait() {
+fn a_member_follows_only_conditions_that_were_made_for_its_present_wait() {
     let Step::Resume(made) = step_after(|_, _| {}) else { panic!("all have answered") };
     let with_leader = |resumption: Resumption| {
         step_after(|second, _| {
@@ -94,7 +94,7 @@ fn a_member_follows_only_terms_that_were_made_for_its_present_wait() {
 }
 
 #[test]
-fn terms_from_another_member_do_not_replace_the_answer_of_a_silent_voter() {
+fn conditions_from_another_member_do_not_replace_the_answer_of_a_silent_voter() {
     let Step::Resume(made) = step_after(|_, _| {}) else { panic!("all have answered") };
     let step = step_after(|second, third| {
         *of(second) = Standing { resumption: Some(made), ..standing(2, 2, 40, false) };

@@ -23,7 +23,7 @@ const PRESENTED_TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// Where a certificate or revocation list comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum CertificateSource {
     CertFile,
     ClientCertFile,
     /// The member generated it.
@@ -37,7 +37,7 @@ pub enum Origin {
 /// The validity of a certificate that is in use, or of a revocation list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lifetime {
-    pub origin: Origin,
+    pub origin: CertificateSource,
     /// `certificate "m1" in /etc/m1.crt`
     pub description: String,
     /// Start and end, in seconds since 1970.
@@ -92,7 +92,8 @@ impl Lifetimes {
         drop(presented);
         if let Some((path, trusted)) = &files.authorities {
             let in_use = authorities_in_use(trusted.certificates(), &issuers, now);
-            lifetimes.extend(in_use.into_iter().map(|authority| in_file(Origin::TrustedCaFile, authority, path)));
+            lifetimes
+                .extend(in_use.into_iter().map(|authority| in_file(CertificateSource::TrustedCaFile, authority, path)));
         }
         Ok(lifetimes)
     }
@@ -112,8 +113,11 @@ impl Lifetimes {
         let top = intermediates.last().and_then(|der| Certificate::parse(der).ok());
         let issuer = top.as_ref().unwrap_or(leaf).issuer.clone();
         let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs().cast_signed());
-        let lifetime =
-            Lifetime { origin: Origin::Presented(now), description: leaf.describe(), valid: leaf.fields.valid };
+        let lifetime = Lifetime {
+            origin: CertificateSource::Presented(now),
+            description: leaf.describe(),
+            valid: leaf.fields.valid,
+        };
         let mut presented = self.presented.lock();
         presented.insert(lifetime.description.clone(), Presented { lifetime, issuer, at: Instant::now() });
         if presented.len() > PRESENTED_MAX
@@ -128,10 +132,10 @@ impl Lifetimes {
 impl Files {
     fn load(reader: &mut FileReader, options: &TlsOptions) -> Result<Self, SetupError> {
         let mut files = Self::default();
-        let own = if options.self_signed { Origin::SelfSigned } else { Origin::CertFile };
+        let own = if options.self_signed { CertificateSource::SelfSigned } else { CertificateSource::CertFile };
         files.add_chain(reader, own, options.server_certificate_files()?)?;
         if let Some(pair) = options.client_certificate_files()?.filter(|_| !options.self_signed) {
-            files.add_chain(reader, Origin::ClientCertFile, pair)?;
+            files.add_chain(reader, CertificateSource::ClientCertFile, pair)?;
         }
         if let Some(path) = &options.trusted_ca_file {
             let trusted = load_trusted(reader, Some(path))?;
@@ -143,7 +147,7 @@ impl Files {
             let blocks = blocks(&content);
             let lists = blocks.iter().map(|block| &block.content).chain([&content]);
             files.lifetimes.extend(lists.filter_map(|der| revocation_list_validity(der)).map(|valid| Lifetime {
-                origin: Origin::CrlFile,
+                origin: CertificateSource::CrlFile,
                 description: format!("revocation list in {}", path.display()),
                 valid,
             }));
@@ -151,7 +155,12 @@ impl Files {
         Ok(files)
     }
 
-    fn add_chain(&mut self, reader: &mut FileReader, origin: Origin, pair: (&Path, &Path)) -> Result<(), SetupError> {
+    fn add_chain(
+        &mut self,
+        reader: &mut FileReader,
+        origin: CertificateSource,
+        pair: (&Path, &Path),
+    ) -> Result<(), SetupError> {
         let chain = load_certified_key(reader, pair)?.cert;
         for (position, certificate) in chain.iter().filter_map(|der| Certificate::parse(der).ok()).enumerate() {
             // The other side uses its own copy of a root.
@@ -164,7 +173,7 @@ impl Files {
     }
 }
 
-fn in_file(origin: Origin, certificate: &Certificate, path: &Path) -> Lifetime {
+fn in_file(origin: CertificateSource, certificate: &Certificate, path: &Path) -> Lifetime {
     let description = format!("{} in {}", certificate.describe(), path.display());
     Lifetime { origin, description, valid: certificate.fields.valid }
 }

@@ -582,7 +582,7 @@ fn a_port_remembers_the_64_presented_certificates_that_end_first() {
         let der = &crate::pem::blocks(issued.certificate.as_bytes())[0].content;
         lifetimes.record_presented(&crate::certificate::Certificate::parse(der).expect("a certificate"), &[]);
         let mut presented = lifetimes.list(0).expect("the files are valid");
-        presented.retain(|lifetime| matches!(lifetime.origin, Origin::Presented(_)));
+        presented.retain(|lifetime| matches!(lifetime.origin, CertificateSource::Presented(_)));
         let has_first = presented.iter().any(|lifetime| lifetime.description.contains("\"client1\""));
         assert_eq!((presented.len() as i32, has_first), (client.min(64), client <= 64));
     }

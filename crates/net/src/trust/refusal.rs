@@ -50,14 +50,14 @@ pub fn explain(error: &CertificateError, purpose: Purpose, authorities: &str) ->
         CertificateError::BadSignature => {
             format!("tls: invalid signature: the handshake is not signed with the key of {whose}")
         }
-        CertificateError::Other(OtherError(other)) => other.downcast_ref::<Refusal>()?.0.clone(),
+        CertificateError::Other(OtherError(other)) => other.downcast_ref::<UntrustedCertificate>()?.0.clone(),
         _ => return None,
     })
 }
 
 /// A refusal with a text of ours.
 pub(crate) fn refusal(text: impl fmt::Display) -> CertificateError {
-    CertificateError::Other(OtherError(Arc::new(Refusal(text.to_string()))))
+    CertificateError::Other(OtherError(Arc::new(UntrustedCertificate(text.to_string()))))
 }
 
 /// The text for a certificate whose validity begins or ends at `limit`.
@@ -94,9 +94,9 @@ fn list(mut names: impl Iterator<Item = String>) -> String {
 /// rustls shows it with `Debug`.
 #[derive(thiserror::Error)]
 #[error("{0}")]
-struct Refusal(String);
+struct UntrustedCertificate(String);
 
-impl fmt::Debug for Refusal {
+impl fmt::Debug for UntrustedCertificate {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.0)
     }

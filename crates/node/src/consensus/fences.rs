@@ -15,7 +15,7 @@ const POSITION_MAX: u64 = i64::MAX as u64;
 
 /// Why a message from a peer is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum MessageError {
     #[error(transparent)]
     Invalid(#[from] InvalidMessage),
     /// The message is well formed, but proves that its sender or this member has lost data.
@@ -99,7 +99,7 @@ pub(super) trait LogView {
 }
 
 /// Checks a message from a peer.
-pub(super) fn check_incoming(message: &raftpb::Message, log: &impl LogView) -> Result<MessageType, Refusal> {
+pub(super) fn check_incoming(message: &raftpb::Message, log: &impl LogView) -> Result<MessageType, MessageError> {
     let kind = check_header(message)?;
     let message_term = message.term.unwrap_or(0);
 
@@ -118,7 +118,7 @@ pub(super) fn check_incoming(message: &raftpb::Message, log: &impl LogView) -> R
         // The commit index in a heartbeat never exceeds what this member has acknowledged to the leader.
         MessageType::MsgHeartbeat if message.commit() > log.last_index() => {
             let loss = DataLoss::Here { confirmed: LogIndex(message.commit()), last: LogIndex(log.last_index()) };
-            return Err(Refusal::DataLoss(loss));
+            return Err(MessageError::DataLoss(loss));
         }
         MessageType::MsgSnapshot => check_committed_snapshot(message, log)?,
         _ => {}
@@ -258,7 +258,7 @@ fn check_append(message: &raftpb::Message) -> Result<(), InvalidMessage> {
 
 /// Checks that an append does not contradict the entries that are committed here, because a correct leader has all of
 /// them. A committed entry that this log has dropped cannot have a later term than the last committed entry.
-fn check_committed_entries(message: &raftpb::Message, log: &impl LogView) -> Result<(), Refusal> {
+fn check_committed_entries(message: &raftpb::Message, log: &impl LogView) -> Result<(), MessageError> {
     let committed = log.committed();
     let differs = |(index, term): &(u64, u64)| match log.term(*index) {
         Some(known) => known != *term,
@@ -268,7 +268,7 @@ fn check_committed_entries(message: &raftpb::Message, log: &impl LogView) -> Res
     let entries = message.entries.iter().map(|entry| (entry.index(), entry.term()));
     let positions = std::iter::once((message.index(), message.log_term())).chain(entries);
     match positions.take_while(|(index, _)| *index <= committed).find(differs) {
-        Some((index, _)) => Err(Refusal::DataLoss(DataLoss::AtTheLeader { index: LogIndex(index) })),
+        Some((index, _)) => Err(MessageError::DataLoss(DataLoss::AtTheLeader { index: LogIndex(index) })),
         None => Ok(()),
     }
 }

@@ -48,7 +48,7 @@ use kvorum_base::random::mix;
 use kvorum_store::{ReadError, Reader};
 use raft::ProgressState;
 
-use super::fences::{DataLoss, InvalidMessage, Refusal};
+use super::fences::{DataLoss, InvalidMessage, MessageError};
 use super::{Consensus, Role};
 use crate::bootstrap::BOOTSTRAP_TERM;
 use crate::limits::TERM_STARTS_MAX;
@@ -383,7 +383,7 @@ impl Consensus {
     /// that follows another leader is part of a majority, so it only drops the message. The exception is the only
     /// voter: if a member that it knows as a learner leads, the voter's disk is a copy from before that learner's
     /// promotion.
-    pub(super) fn check_history(&self, message: &raftpb::Message) -> Result<(), Refusal> {
+    pub(super) fn check_history(&self, message: &raftpb::Message) -> Result<(), MessageError> {
         let Some(sender_history) = message.history.as_ref().filter(|sender_history| !sender_history.not_kept()) else {
             return Ok(());
         };
@@ -403,20 +403,20 @@ impl Consensus {
         let is_outgrown = is_from_leader(message.r#type()) && self.is_single_voter();
 
         if is_proof && (is_outgrown || self.leader().is_none_or(|leader| leader == message.sender())) {
-            return Err(Refusal::DataLoss(loss));
+            return Err(MessageError::DataLoss(loss));
         }
         Err(InvalidMessage::OtherHistory.into())
     }
 
     /// Reports missing entries as the result of a restore, not as data loss, if this member has committed nothing since
     /// it was restored.
-    pub(super) fn blame_restore(&self, refusal: Refusal) -> Refusal {
+    pub(super) fn blame_restore(&self, refusal: MessageError) -> MessageError {
         let is_as_restored = !self.is_blank()
             && self.history.name.is_some_and(|name| name != HistoryName::ORIGINAL)
             && self.term_of_entry(self.commit_index()) == Some(BOOTSTRAP_TERM);
         match refusal {
-            Refusal::DataLoss(DataLoss::Here { confirmed, .. }) if is_as_restored => {
-                Refusal::DataLoss(DataLoss::RestoredAlone { confirmed })
+            MessageError::DataLoss(DataLoss::Here { confirmed, .. }) if is_as_restored => {
+                MessageError::DataLoss(DataLoss::RestoredAlone { confirmed })
             }
             other => other,
         }

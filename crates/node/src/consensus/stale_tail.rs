@@ -8,7 +8,7 @@ use kvorum_api::raftpb::{self, MessageType};
 use kvorum_api::{LogIndex, Term};
 
 use super::Consensus;
-use super::fences::{DataLoss, Refusal};
+use super::fences::{DataLoss, MessageError};
 
 /// How far the last heartbeat says that this member has confirmed the log of the leader of `term`.
 #[derive(Clone, Copy, Default)]
@@ -48,7 +48,7 @@ impl Consensus {
 
     /// Refuses an append which shows that this log has another entry in place of one that this member has confirmed to
     /// the same leader. This needs no history, so it also works under a leader that runs etcd.
-    pub(super) fn check_tail(&self, message: &raftpb::Message) -> Result<(), Refusal> {
+    pub(super) fn check_tail(&self, message: &raftpb::Message) -> Result<(), MessageError> {
         let LeadersClaim { term, confirmed, is_posted: is_claim_posted } = self.leaders_claim;
         if message.r#type() != MessageType::MsgApp || (is_claim_posted && !is_posted(message)) {
             return Ok(());
@@ -59,7 +59,7 @@ impl Consensus {
         let differs = || self.term_of_entry(previous).is_some_and(|own| own != Term(message.log_term()));
 
         if is_confirmed && differs() {
-            return Err(Refusal::DataLoss(DataLoss::Here { confirmed, last: self.last_index() }));
+            return Err(MessageError::DataLoss(DataLoss::Here { confirmed, last: self.last_index() }));
         }
         Ok(())
     }

@@ -441,7 +441,7 @@ fn a_member_that_lost_confirmed_entries_does_not_get_them_again() {
     settle(cluster.member(1));
     let heartbeat = cluster.member(1).take_messages().into_iter().find(|message| message.to() == 3);
     let refusal = cluster.member(3).handle_message(heartbeat.expect("a heartbeat"));
-    assert_eq!(refusal, Err(Refusal::DataLoss(DataLoss::Here { confirmed: LogIndex(9), last: LogIndex(4) })));
+    assert_eq!(refusal, Err(MessageError::DataLoss(DataLoss::Here { confirmed: LogIndex(9), last: LogIndex(4) })));
 }
 
 #[test]

@@ -44,7 +44,7 @@ impl Item {
 
 /// A queue with a soft limit: what is pushed when there is room is accepted, whatever its size.
 pub struct Outbox {
-    queue: Mutex<Queue>,
+    queue: Mutex<UnsentResponses>,
     /// The bytes in all outboxes of the proxy.
     all_bytes: Arc<AtomicUsize>,
     /// The count of the stream's connection.
@@ -54,7 +54,7 @@ pub struct Outbox {
 }
 
 #[derive(Default)]
-struct Queue {
+struct UnsentResponses {
     items: VecDeque<Item>,
     bytes: usize,
     /// The highest revision of any event or progress notification so far.
@@ -99,7 +99,7 @@ impl Outbox {
         is_latest
     }
 
-    fn append(&self, queue: &mut Queue, watch_id: i64, body: Bytes, revision: i64) {
+    fn append(&self, queue: &mut UnsentResponses, watch_id: i64, body: Bytes, revision: i64) {
         queue.reported_revision = queue.reported_revision.max(revision);
         queue.bytes += body.len();
         self.all_bytes.fetch_add(body.len(), Ordering::Relaxed);

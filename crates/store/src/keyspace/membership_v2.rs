@@ -99,7 +99,7 @@ impl Store {
             slots[number % HISTORY_EVENTS_MAX] = Some(event);
         }
         let queue =
-            Queue { events: slots, size, front, back: written % HISTORY_EVENTS_MAX, capacity: HISTORY_EVENTS_MAX };
+            EventQueue { events: slots, size, front, back: written % HISTORY_EVENTS_MAX, capacity: HISTORY_EVENTS_MAX };
         let event_history = EventHistory { queue, start_index, last_index: self.index };
 
         let saved = Saved {
@@ -180,14 +180,14 @@ struct WatcherHub {
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct EventHistory {
-    queue: Queue,
+    queue: EventQueue,
     start_index: u64,
     last_index: u64,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Queue {
+struct EventQueue {
     events: Vec<Option<Event>>,
     size: usize,
     front: usize,

@@ -7,7 +7,7 @@ use kvorum_base::units::count;
 
 use super::causers;
 use super::cluster::{Cluster, Member, names};
-use super::refusals::{GIVEN_UP, Kind, REFUSALS, Refusal};
+use super::refusals::{GIVEN_UP, Kind, REFUSALS, RefusalRule};
 use crate::activity::failures::{COMPACTED_WATCH, DEADLINE_EXCEEDED, UNKNOWN_RENEWAL, is_expected};
 use crate::activity::interventions::ACCESS_CHANGES;
 use crate::findings::words::{failed_calls, lasted, plain};
@@ -161,7 +161,7 @@ fn blocked_addition(cluster: &Cluster) -> Option<Finding> {
     Some(Finding::notice(Cause::FailingRequests, Subject::Cluster, summary).with_advice(advice))
 }
 
-fn refusal(cluster: &Cluster, refusal: &Refusal) -> Option<Finding> {
+fn refusal(cluster: &Cluster, refusal: &RefusalRule) -> Option<Finding> {
     let failed = Failed::find(cluster, |failed| refusal.errors.contains(&&*failed.error))?;
     let finding = failed.judge(|failed| refused(failed, refusal))?;
     Some(finding.with_evidence(&causer(cluster, &failed.most.error)))
@@ -181,7 +181,7 @@ fn causer(cluster: &Cluster, error: &str) -> String {
     }
 }
 
-fn refused(failed: &Failed<'_>, refusal: &Refusal) -> Option<Finding> {
+fn refused(failed: &Failed<'_>, refusal: &RefusalRule) -> Option<Finding> {
     let failures = failed.sum(|one| one.calls);
     let percent = failures.saturating_mul(100) / failed.members().map(Member::calls).sum::<u64>().max(1);
     // A client that logs in again and repeats its request may get half of them refused.

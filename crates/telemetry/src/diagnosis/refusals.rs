@@ -7,7 +7,7 @@ use crate::activity::failures::{
     UNIMPLEMENTED, UNKNOWN_RENEWAL, UNKNOWN_ROUTE,
 };
 
-pub struct Refusal {
+pub struct RefusalRule {
     pub errors: &'static [&'static str],
     pub kind: Kind,
     pub what: &'static str,
@@ -24,51 +24,51 @@ pub enum Kind {
     Retried,
 }
 
-const fn ordinary(errors: &'static [&'static str], what: &'static str, advice: &'static str) -> Refusal {
-    Refusal { errors, kind: Kind::Ordinary, what, advice }
+const fn ordinary(errors: &'static [&'static str], what: &'static str, advice: &'static str) -> RefusalRule {
+    RefusalRule { errors, kind: Kind::Ordinary, what, advice }
 }
 
-const fn over_http(errors: &'static [&'static str], what: &'static str, advice: &'static str) -> Refusal {
-    Refusal { errors, kind: Kind::Abnormal { calls_min: 5 }, what, advice }
+const fn over_http(errors: &'static [&'static str], what: &'static str, advice: &'static str) -> RefusalRule {
+    RefusalRule { errors, kind: Kind::Abnormal { calls_min: 5 }, what, advice }
 }
 
 /// Unlike the others, this may be the consequence of a slow cluster.
-pub const GIVEN_UP: Refusal = ordinary(
+pub const GIVEN_UP: RefusalRule = ordinary(
     &[CANCELED, E::Canceled.text()],
     "Clients give up their requests",
     "Compare the client's timeout with how long its requests take (`kvorumctl top`), and check that it does not crash.",
 );
 
-pub const REFUSALS: &[Refusal] = &[
-    Refusal {
+pub const REFUSALS: &[RefusalRule] = &[
+    RefusalRule {
         errors: &[E::AuthFailed.text()],
         kind: Kind::Abnormal { calls_min: 5 },
         what: "Logins fail",
         advice: "A client has a wrong or old password, or somebody guesses passwords. The lines \"invalid \
             authentication was requested\" in the log have the names of unknown users too.",
     },
-    Refusal {
+    RefusalRule {
         errors: &[E::PermissionDenied.text()],
         kind: Kind::Abnormal { calls_min: 10 },
         what: "Requests lack a permission",
         advice: "Compare the keys that it uses with its roles in `kvorumctl user get NAME --detail`; `kvorumctl role \
                  grant-permission` adds to them. Requests for administration need the role root.",
     },
-    Refusal {
+    RefusalRule {
         errors: &[E::UserEmpty.text()],
         kind: Kind::Abnormal { calls_min: 10 },
         what: "Clients do not log in",
         advice: "Authentication is enabled: let the client log in, or give it a certificate with the name of a user.",
     },
     // Each client gets this once when its token expires.
-    Refusal {
+    RefusalRule {
         errors: &[E::InvalidAuthToken.text()],
         kind: Kind::Retried,
         what: "Tokens are refused",
         advice: "A client does not log in again after its token has expired, or the members differ in --auth-token or \
             its keys.",
     },
-    Refusal {
+    RefusalRule {
         errors: &[E::Compacted.text(), COMPACTED_WATCH],
         kind: Kind::Abnormal { calls_min: 10 },
         what: "Clients ask for compacted revisions",
@@ -76,19 +76,19 @@ pub const REFUSALS: &[Refusal] = &[
             stop it; for automatic compaction, raise --auto-compaction-retention. A client that gets this error must \
             read its keys again, and continue from the revision of that reply.",
     },
-    Refusal {
+    RefusalRule {
         errors: &[E::RequestTooLarge.text(), MESSAGE_TOO_LARGE],
         kind: Kind::Abnormal { calls_min: 3 },
         what: "Requests are too large",
         advice: "Store large objects elsewhere, or raise --max-request-bytes on all members.",
     },
-    Refusal {
+    RefusalRule {
         errors: &[E::TooManyOps.text()],
         kind: Kind::Abnormal { calls_min: 3 },
         what: "Transactions have too many operations",
         advice: "Split them, or raise --max-txn-ops on all members.",
     },
-    Refusal {
+    RefusalRule {
         errors: &[E::RequestTooManyRequests.text()],
         kind: Kind::Abnormal { calls_min: 10 },
         what: "A queue is full",
@@ -115,7 +115,7 @@ pub const REFUSALS: &[Refusal] = &[
         "Clients use the peer port",
         "Give them the client URLs in `kvorumctl member list`: by default, port 2379 instead of 2380.",
     ),
-    Refusal {
+    RefusalRule {
         errors: &[TOO_MANY_PINGS],
         kind: Kind::Abnormal { calls_min: 3 },
         what: "Connections are closed because clients ping too often",
@@ -129,7 +129,7 @@ pub const REFUSALS: &[Refusal] = &[
          --host-whitelist. With authentication, a client certificate for the JSON gateway must have no common name.",
     ),
     // Clients with several endpoints try the next one.
-    Refusal {
+    RefusalRule {
         errors: &[E::NotSupportedForLearner.text()],
         kind: Kind::Retried,
         what: "Clients use a learner",

@@ -19,13 +19,13 @@ pub(super) struct Output {
 }
 
 struct SharedOutput {
-    queue: Mutex<Queue>,
+    queue: Mutex<PendingLines>,
     changed: Condvar,
     writer: Mutex<Box<dyn Write + Send>>,
 }
 
 #[derive(Default)]
-struct Queue {
+struct PendingLines {
     lines: VecDeque<Box<str>>,
     bytes: usize,
     /// Lines that are missing before the first one.
@@ -80,7 +80,7 @@ impl Drop for Output {
     }
 }
 
-impl Queue {
+impl PendingLines {
     fn pop(&mut self) -> Option<Box<str>> {
         self.lines.pop_front().inspect(|line| self.bytes -= line.len())
     }

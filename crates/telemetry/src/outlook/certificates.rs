@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kvorum_api::kvorumpb::Reserve;
 use kvorum_api::kvorumpb::reserve::Kind;
-use kvorum_net::tls::{Lifetime, Lifetimes, Origin};
+use kvorum_net::tls::{CertificateSource, Lifetime, Lifetimes};
 
 use super::reserves;
 
@@ -42,15 +42,17 @@ impl SecurePorts {
 pub(super) fn dated(lifetime: Lifetime, is_peer: bool, now: i64) -> Option<Reserve> {
     let flag = |for_clients, for_peers| if is_peer { for_peers } else { for_clients };
     let (kind, name, at) = match lifetime.origin {
-        Origin::CertFile => (Kind::Certificate, flag("--cert-file", "--peer-cert-file"), now),
-        Origin::ClientCertFile if is_peer => (Kind::Certificate, "--peer-client-cert-file", now),
-        Origin::TrustedCaFile => (Kind::Certificate, flag("--trusted-ca-file", "--peer-trusted-ca-file"), now),
-        Origin::SelfSigned => (Kind::AutomaticCertificate, flag("--auto-tls", "--peer-auto-tls"), now),
-        Origin::CrlFile => (Kind::RevocationList, flag("--client-crl-file", "--peer-crl-file"), now),
+        CertificateSource::CertFile => (Kind::Certificate, flag("--cert-file", "--peer-cert-file"), now),
+        CertificateSource::ClientCertFile if is_peer => (Kind::Certificate, "--peer-client-cert-file", now),
+        CertificateSource::TrustedCaFile => {
+            (Kind::Certificate, flag("--trusted-ca-file", "--peer-trusted-ca-file"), now)
+        }
+        CertificateSource::SelfSigned => (Kind::AutomaticCertificate, flag("--auto-tls", "--peer-auto-tls"), now),
+        CertificateSource::CrlFile => (Kind::RevocationList, flag("--client-crl-file", "--peer-crl-file"), now),
         // The client may have renewed it since, without connecting again.
-        Origin::Presented(at) if !is_peer => (Kind::ClientCertificate, "client port", at),
+        CertificateSource::Presented(at) if !is_peer => (Kind::ClientCertificate, "client port", at),
         // Other members report their own, and no connection uses --client-cert-file.
-        Origin::Presented(_) | Origin::ClientCertFile => return None,
+        CertificateSource::Presented(_) | CertificateSource::ClientCertFile => return None,
     };
     let (start, end) = lifetime.valid;
     Some(Reserve {

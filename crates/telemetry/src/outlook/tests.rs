@@ -4,7 +4,7 @@ use std::path::Path;
 use kvorum_api::kvorumpb::incident::Kind as Happened;
 use kvorum_api::kvorumpb::reserve::Kind;
 use kvorum_api::kvorumpb::{ExamineRequest, Finding, MemberActivity, MemberReport, Severity};
-use kvorum_net::tls::{Lifetime, Origin};
+use kvorum_net::tls::{CertificateSource, Lifetime};
 use kvorum_testkit::Folder;
 
 use super::forecast::{Announcements, Forecast};
@@ -129,20 +129,20 @@ fn certificates_are_judged_by_their_time_left_and_their_validity() {
         certificates::dated(lifetime, false, 0).expect("it is watched")
     };
     for (origin, validity, left, expected) in [
-        (Origin::CertFile, 365 * DAY, 31 * DAY, None),
-        (Origin::CertFile, 365 * DAY, 29 * DAY, Some(Warning)),
-        (Origin::CertFile, 365 * DAY, 23 * HOUR, Some(Critical)),
+        (CertificateSource::CertFile, 365 * DAY, 31 * DAY, None),
+        (CertificateSource::CertFile, 365 * DAY, 29 * DAY, Some(Warning)),
+        (CertificateSource::CertFile, 365 * DAY, 23 * HOUR, Some(Critical)),
         // Not due for its automatic renewal.
-        (Origin::CertFile, 90 * DAY, 29 * DAY, None),
-        (Origin::CertFile, DAY, 9 * HOUR, Some(Notice)),
-        (Origin::CertFile, HOUR, HOUR, Some(Warning)),
-        (Origin::TrustedCaFile, DAY, 2 * DAY, Some(Critical)),
-        (Origin::SelfSigned, 365 * DAY, -1, Some(Warning)),
-        (Origin::CrlFile, 7 * DAY, 3 * DAY, None),
-        (Origin::CrlFile, 7 * DAY, -DAY, Some(Warning)),
-        (Origin::Presented(0), 365 * DAY, 3 * DAY, Some(Warning)),
+        (CertificateSource::CertFile, 90 * DAY, 29 * DAY, None),
+        (CertificateSource::CertFile, DAY, 9 * HOUR, Some(Notice)),
+        (CertificateSource::CertFile, HOUR, HOUR, Some(Warning)),
+        (CertificateSource::TrustedCaFile, DAY, 2 * DAY, Some(Critical)),
+        (CertificateSource::SelfSigned, 365 * DAY, -1, Some(Warning)),
+        (CertificateSource::CrlFile, 7 * DAY, 3 * DAY, None),
+        (CertificateSource::CrlFile, 7 * DAY, -DAY, Some(Warning)),
+        (CertificateSource::Presented(0), 365 * DAY, 3 * DAY, Some(Warning)),
         // It was fresh when it was presented.
-        (Origin::Presented(-50 * MINUTE), HOUR, 5 * MINUTE, Some(Notice)),
+        (CertificateSource::Presented(-50 * MINUTE), HOUR, 5 * MINUTE, Some(Notice)),
     ] {
         assert_eq!(severity(&dated(origin, validity, left)), expected, "{origin:?}: {left} of {validity}");
     }
@@ -161,11 +161,11 @@ fn certificates_are_judged_by_their_time_left_and_their_validity() {
              in 3 days.",
         ),
     ] {
-        let found = said(&[with(dated(Origin::CertFile, 365 * DAY, left))]);
+        let found = said(&[with(dated(CertificateSource::CertFile, 365 * DAY, left))]);
         assert!(found[0].starts_with(start), "{found:?}");
     }
     // Replacing an authority would refuse all that it signed.
-    let authority = found(&[with(dated(Origin::TrustedCaFile, 365 * DAY, DAY))]).remove(0);
+    let authority = found(&[with(dated(CertificateSource::TrustedCaFile, 365 * DAY, DAY))]).remove(0);
     assert!(authority.advice.starts_with("Append") && !authority.advice.contains("replace"), "{}", authority.advice);
 }
 

@@ -8,7 +8,7 @@ use super::pages::{HealthSource, Unhealthy, metrics_page};
 use super::variables;
 use crate::front::thread::linearize;
 use crate::member::core::Core;
-use crate::member::core::outages::Refusal;
+use crate::member::core::outages::ClientTreatment;
 use kvorum_telemetry::unix_now;
 
 impl Core {
@@ -41,7 +41,7 @@ impl HealthSource for Core {
             return Err(Unhealthy::Stuck(reason));
         }
         let outages = &self.lifecycle.outages;
-        if let Some(outage) = outages.first().filter(|_| outages.refusal() == Some(Refusal::LookDead)) {
+        if let Some(outage) = outages.first().filter(|_| outages.refusal() == Some(ClientTreatment::LookDead)) {
             return Err(Unhealthy::ReadFailed(outage.text().into()));
         }
         linearize(self).await.map_err(|status| Unhealthy::ReadFailed(status.message))

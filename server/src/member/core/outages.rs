@@ -38,7 +38,7 @@ impl Outage {
 
 /// What becomes of clients during an outage. With several outages, the last in this list applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Refusal {
+pub enum ClientTreatment {
     /// Calls fail with the reason. This is for a member whose clients have no other member to go to.
     Error,
     /// New connections wait, as they do during a start of etcd.
@@ -47,7 +47,7 @@ pub enum Refusal {
     LookDead,
 }
 
-type Current = BTreeMap<Outage, Refusal>;
+type Current = BTreeMap<Outage, ClientTreatment>;
 
 /// The present outages of a member. A new member is starting, and queues its clients.
 pub struct Outages {
@@ -58,13 +58,13 @@ pub struct Outages {
 
 impl Default for Outages {
     fn default() -> Self {
-        Self { current: watch::Sender::new([(Outage::Starting, Refusal::Queue)].into()), is_any: true.into() }
+        Self { current: watch::Sender::new([(Outage::Starting, ClientTreatment::Queue)].into()), is_any: true.into() }
     }
 }
 
 impl Outages {
     /// Begins an outage, or changes how it refuses clients.
-    pub fn begin(&self, outage: Outage, refusal: Refusal) {
+    pub fn begin(&self, outage: Outage, refusal: ClientTreatment) {
         self.current.send_if_modified(|current| {
             self.is_any.store(true, Ordering::Release);
             current.insert(outage, refusal) != Some(refusal)
@@ -90,16 +90,16 @@ impl Outages {
 
     /// Whether ordinary clients get no answers: their connections wait or are closed.
     pub fn is_silent(&self) -> bool {
-        self.is_any.load(Ordering::Acquire) && refusal_of(&self.current.borrow()) > Some(Refusal::Error)
+        self.is_any.load(Ordering::Acquire) && refusal_of(&self.current.borrow()) > Some(ClientTreatment::Error)
     }
 
     /// How clients are refused; `None` while the member serves.
-    pub fn refusal(&self) -> Option<Refusal> {
+    pub fn refusal(&self) -> Option<ClientTreatment> {
         refusal_of(&self.current.borrow())
     }
 
     /// Completes once [`Self::refusal`] is as awaited.
-    pub async fn until(&self, is_awaited: impl Fn(Option<Refusal>) -> bool) {
+    pub async fn until(&self, is_awaited: impl Fn(Option<ClientTreatment>) -> bool) {
         // The sender lives as long as `self`.
         drop(self.current.subscribe().wait_for(|current| is_awaited(refusal_of(current))).await);
     }
@@ -121,7 +121,7 @@ fn first_of(current: &Current) -> Option<Outage> {
     current.keys().next().copied()
 }
 
-fn refusal_of(current: &Current) -> Option<Refusal> {
+fn refusal_of(current: &Current) -> Option<ClientTreatment> {
     current.values().max().copied()
 }
 
@@ -132,10 +132,10 @@ mod tests {
     #[test]
     fn a_member_serves_only_when_its_last_outage_has_ended() {
         let outages = Outages::default();
-        outages.begin(Outage::LostFiles, Refusal::Error);
-        assert_eq!((outages.first(), outages.refusal()), (Some(Outage::Starting), Some(Refusal::Queue)));
+        outages.begin(Outage::LostFiles, ClientTreatment::Error);
+        assert_eq!((outages.first(), outages.refusal()), (Some(Outage::Starting), Some(ClientTreatment::Queue)));
 
-        outages.begin(Outage::ReplacedCluster, Refusal::LookDead);
+        outages.begin(Outage::ReplacedCluster, ClientTreatment::LookDead);
         outages.end(Outage::Starting);
         assert_eq!((outages.first(), outages.is_silent()), (Some(Outage::LostFiles), true));
 

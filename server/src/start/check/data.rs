@@ -21,7 +21,7 @@ use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPath
 use kvorum_disk::{
     ExchangeError, LmdbBackend, Marker, MemberFiles, REPLACE, RealFileSystem, ReopenError, WalOpenError,
 };
-use kvorum_start::log::{JudgedLog, Refusal};
+use kvorum_start::log::{JudgedLog, UnusableLog};
 use kvorum_start::machine::evidence_of_plan;
 use kvorum_start::reading::check_data_loss;
 use kvorum_store::backend::Bucket;
@@ -334,8 +334,8 @@ fn examine(config: &Config, places: &MemberPaths) -> Result<Examined, ReadError>
 
     match etcd_data::check_log(config, &settings_of(config), &source.database) {
         Ok(log) => Ok(Ok((source.release, log))),
-        Err(Refusal::Database(error)) => Err(ReadError::Position(error)),
-        Err(Refusal::Log(ReopenError::Wal(error))) => Err(ReadError::Log(error)),
+        Err(UnusableLog::Database(error)) => Err(ReadError::Position(error)),
+        Err(UnusableLog::Log(ReopenError::Wal(error))) => Err(ReadError::Log(error)),
         Err(refusal) => Ok(Err(StartError::of(refusal))),
     }
 }

@@ -1,6 +1,6 @@
 //! Histories broken by hand, each beside its repaired twin.
 
-use super::super::{NANOSECONDS_PER_SECOND, Refusal};
+use super::super::{NANOSECONDS_PER_SECOND, StoreError};
 use super::*;
 
 const LINEARIZABLE: &str = "linearizable";
@@ -400,7 +400,7 @@ fn a_lease_with_keys_does_not_end_early() {
 #[test]
 fn a_lease_without_keys_does_not_end_early() {
     let gone_at = |seen: Time| {
-        let refused = Outcome::Refused(Refusal::LeaseNotFound);
+        let refused = Outcome::Refused(StoreError::LeaseNotFound);
         check(vec![grant(1), ended(seen * SECOND, seen * SECOND + 1, put_leased("a", "1", 7), refused)])
     };
     check_twins("lease not early", gone_at(10), gone_at(11));
@@ -409,7 +409,7 @@ fn a_lease_without_keys_does_not_end_early() {
 #[test]
 fn a_lease_that_is_missed_before_its_grant_has_not_ended() {
     let missed = |at: Time| {
-        ended(at * SECOND, at * SECOND + 1, put_leased("a", "1", 7), Outcome::Refused(Refusal::LeaseNotFound))
+        ended(at * SECOND, at * SECOND + 1, put_leased("a", "1", 7), Outcome::Refused(StoreError::LeaseNotFound))
     };
     let gone_at = |seen| check(vec![missed(0), grant(1), missed(seen)]);
     check_twins("lease not early", gone_at(10), gone_at(11));
@@ -418,7 +418,7 @@ fn a_lease_that_is_missed_before_its_grant_has_not_ended() {
 #[test]
 fn a_renewal_finds_a_live_lease() {
     let missing_at = |seen: Time| {
-        let refused = Outcome::Refused(Refusal::LeaseNotFound);
+        let refused = Outcome::Refused(StoreError::LeaseNotFound);
         let request = Request::LeaseKeepAlive { id: 7 };
         check(vec![grant(1), renew(3), ended(seen * SECOND, seen * SECOND + 1, request, refused)])
     };

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use kvorum_api::{EtcdError, etcdserverpb as pb, mvccpb};
 use kvorum_history::convert;
 use kvorum_history::watch::WatchEvent;
-use kvorum_history::{Event, KeyValue, Outcome, Refusal, Reply, Request};
+use kvorum_history::{Event, KeyValue, Outcome, Reply, Request, StoreError};
 use pb::response_op::Response;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -68,8 +68,8 @@ impl Route {
             },
         };
         let outcome = match request {
-            _ if text == EtcdError::LeaseNotFound.text() => Outcome::Refused(Refusal::LeaseNotFound),
-            _ if text == EtcdError::LeaseExist.text() => Outcome::Refused(Refusal::LeaseExists),
+            _ if text == EtcdError::LeaseNotFound.text() => Outcome::Refused(StoreError::LeaseNotFound),
+            _ if text == EtcdError::LeaseExist.text() => Outcome::Refused(StoreError::LeaseExists),
             Request::Range { .. } => Outcome::NotTaken,
             _ if is_in_doubt => Outcome::Unknown,
             _ => Outcome::NotTaken,
@@ -153,7 +153,7 @@ async fn keep_alive(channel: &Connection, id: i64) -> Result<Answer, Status> {
     let mut responses = lease.lease_keep_alive(ReceiverStream::new(receiver)).await?.into_inner();
     let response = responses.next().await.ok_or_else(|| Status::unavailable("the stream ended"))??;
     Ok(match response.ttl {
-        0 => Outcome::Refused(Refusal::LeaseNotFound).into(),
+        0 => Outcome::Refused(StoreError::LeaseNotFound).into(),
         ttl_seconds => done(response.header, Reply::LeaseKeepAlive { ttl_seconds }),
     })
 }

@@ -11,7 +11,7 @@
 
 use kvorum_api::mvccpb;
 use kvorum_history::convert::from_kv;
-use kvorum_history::{Outcome, Refusal, Reply, Request};
+use kvorum_history::{Outcome, Reply, Request, StoreError};
 
 use super::checker::Writers::{self, AlsoOthers, OnlyRecorded};
 use super::recorder::Recorder;
@@ -49,7 +49,7 @@ fn violations(writers: Writers, history: &str) -> String {
                 done(1, Reply::LeaseGrant { ttl_seconds: number(ttl) }),
             ),
             ["renew", ttl] => (renewal.clone(), done(1, Reply::LeaseKeepAlive { ttl_seconds: number(ttl) })),
-            ["gone"] => (renewal.clone(), Outcome::Refused(Refusal::LeaseNotFound)),
+            ["gone"] => (renewal.clone(), Outcome::Refused(StoreError::LeaseNotFound)),
             ["watch", first, ref kvs @ ..] => {
                 let event = |text: &&str| mvccpb::Event { kv: Some(kv(text)), ..mvccpb::Event::default() };
                 recorder.replayed(number(first), kvs.iter().map(event).collect());

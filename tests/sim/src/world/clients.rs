@@ -9,7 +9,7 @@ use super::waiters::{Fate, Purpose, Waiter};
 use super::{Event, World};
 use crate::bug::Bug;
 use kvorum_history::convert;
-use kvorum_history::{Compare, Interval, Operation, Outcome, Refusal, Relation, Reply, Request, Target, Violation};
+use kvorum_history::{Compare, Interval, Operation, Outcome, Relation, Reply, Request, StoreError, Target, Violation};
 
 /// How long a client that waits for answers does so before it sends its next request.
 const PATIENCE_MILLISECONDS: u64 = 3_000;
@@ -195,8 +195,8 @@ impl World {
                     None => return Err(Violation::new("replies match requests", format!("{reply:?}"))),
                 }
             }
-            Fate::Applied(Err(EtcdError::LeaseNotFound)) => Outcome::Refused(Refusal::LeaseNotFound),
-            Fate::Applied(Err(EtcdError::LeaseExist)) => Outcome::Refused(Refusal::LeaseExists),
+            Fate::Applied(Err(EtcdError::LeaseNotFound)) => Outcome::Refused(StoreError::LeaseNotFound),
+            Fate::Applied(Err(EtcdError::LeaseExist)) => Outcome::Refused(StoreError::LeaseExists),
             Fate::Applied(Err(error)) => return Err(Violation::new("replies match requests", format!("{error:?}"))),
             Fate::NotExecuted => Outcome::NotTaken,
             Fate::InDoubt => Outcome::Unknown,
@@ -214,7 +214,7 @@ impl World {
         let end = self.stamp();
         let has_failed = matches!(outcome, Outcome::NotTaken | Outcome::Unknown);
         let recorded = &mut self.history.operations[operation];
-        if outcome == Outcome::Refused(Refusal::LeaseNotFound)
+        if outcome == Outcome::Refused(StoreError::LeaseNotFound)
             && let Request::LeaseKeepAlive { id } | Request::Put { lease: id, .. } = recorded.request
             && let Some(client) = self.clients.get_mut(recorded.client as usize)
         {

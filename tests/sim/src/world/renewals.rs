@@ -14,7 +14,7 @@ use super::timing::{ELECTION_MILLISECONDS, REQUEST_TIMEOUT_MILLISECONDS};
 use super::waiters::{Asker, Purpose, Waiter, Waiting};
 use super::{Event, Step, World, milliseconds};
 use crate::bug::Bug;
-use kvorum_history::{Outcome, Refusal, Reply, Time, Violation};
+use kvorum_history::{Outcome, Reply, StoreError, Time, Violation};
 
 /// More steps than this in one millisecond are a busy loop.
 const STEPS_MAX: u64 = 1_000;
@@ -112,7 +112,7 @@ impl World {
             let waiting = self.take_waiter(machine, waiter)?.expect("the member runs");
             let revision = self.running(machine).reader.revision();
             let outcome = match renewed {
-                Err(EtcdError::LeaseNotFound) => Outcome::Refused(Refusal::LeaseNotFound),
+                Err(EtcdError::LeaseNotFound) => Outcome::Refused(StoreError::LeaseNotFound),
                 Ok(ttl_seconds) => Outcome::Done { revision, reply: Reply::LeaseKeepAlive { ttl_seconds } },
                 Err(_) => self.check_failure(machine, &waiting).map(|()| Outcome::Unknown)?,
             };

@@ -65,7 +65,7 @@ fn an_emptied_member_of_a_restored_cluster_has_lost_data_and_not_another_history
     leader.history.confirm(MemberId(1), LogIndex(20));
 
     let refusal = emptied.handle_message(message(MessageType::MsgHeartbeat, LEADER, Some(leader.history())));
-    assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
+    assert!(matches!(refusal, Err(MessageError::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_copy_of_the_only_voter_stops_when_another_leader_knows_better() {
     let confirmations = vec![raftpb::Confirmation { member_id: Some(1), index: Some(90) }];
     let history = raftpb::History { confirmations, ..raftpb::History::default() };
     let refusal = copy.handle_message(message(MessageType::MsgHeartbeat, LEADER, Some(history)));
-    assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
+    assert!(matches!(refusal, Err(MessageError::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
 }
 
 /// A copy whose entries 11 to 30 are of the term 6, and were overwritten by the leader of the term 7.
@@ -197,7 +197,7 @@ fn a_heartbeat_of_etcd_commits_no_overwritten_entry_and_the_next_append_shows_th
     copy.handle_message(of_leader(MessageType::MsgHeartbeat)).expect("a valid heartbeat");
     assert_eq!((copy.commit_index(), copy.has_unverified_entries()), (LogIndex(10), true));
     let refusal = copy.handle_message(append);
-    assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
+    assert!(matches!(refusal, Err(MessageError::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn overwritten_entries_do_not_hide_a_loss_from_a_candidate() {
     };
     assert_eq!(copy_with_overwritten_entries().handle_message(request(10)), Ok(()));
     let refusal = copy_with_overwritten_entries().handle_message(request(20));
-    assert!(matches!(refusal, Err(Refusal::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
+    assert!(matches!(refusal, Err(MessageError::DataLoss(DataLoss::Here { .. }))), "{refusal:?}");
 }
 
 /// Both logs end in term 6, and only the start of the leader's uncommitted term 7 tells them apart.
@@ -238,7 +238,7 @@ fn newer_data_do_not_follow_a_leader_that_has_committed_nothing_yet() {
 
     let heartbeat = raftpb::Message { from: Some(LEADER), to: Some(1), ..heartbeat.expect("it leads") };
     let refusal = committed_until(20).handle_message(heartbeat);
-    assert_eq!(refusal, Err(Refusal::DataLoss(DataLoss::AtTheLeader { index: LogIndex(20) })));
+    assert_eq!(refusal, Err(MessageError::DataLoss(DataLoss::AtTheLeader { index: LogIndex(20) })));
 }
 
 /// Raft alone would accept the entry, and the member would apply it to its empty store.

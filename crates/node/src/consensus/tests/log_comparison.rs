@@ -517,7 +517,7 @@ fn a_member_helps_to_elect_nobody_while_a_forgotten_voter_reports_its_loss() {
 
     for _ in 0..10 {
         let handled = cluster.member(2).handle_message(request.clone());
-        assert!(matches!(handled, Err(Refusal::DataLoss(DataLoss::Here { .. }))));
+        assert!(matches!(handled, Err(MessageError::DataLoss(DataLoss::Here { .. }))));
         (0..19).for_each(|_| cluster.tick_all());
         assert_eq!(cluster.member(3).leader(), None);
     }

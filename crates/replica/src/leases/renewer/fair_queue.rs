@@ -12,11 +12,11 @@ use super::StreamId;
 pub(super) struct FairQueue {
     /// The streams with queued leases, keyed by their turn. The lowest turn is served next.
     order: BTreeMap<u64, StreamId>,
-    queues: BTreeMap<StreamId, Queue>,
+    queues: BTreeMap<StreamId, StreamRenewals>,
 }
 
 #[derive(Default)]
-struct Queue {
+struct StreamRenewals {
     /// This stream's key in `FairQueue::order`.
     turn: u64,
     /// The stream's queued lease ids in order of arrival, without duplicates.

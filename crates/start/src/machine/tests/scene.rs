@@ -6,7 +6,7 @@ use kvorum_api::MemberId;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::bootstrap::{BootstrapError, BootstrapPlan, ClusterState};
 use kvorum_cluster::reconfiguration::majority;
-use kvorum_cluster::repair::{Note, Origin};
+use kvorum_cluster::repair::{FileIdentity, Note};
 use kvorum_cluster::survey::{Standing, Witness};
 use kvorum_cluster::verdict::{Answer, Flags};
 use kvorum_store::Member;
@@ -33,7 +33,7 @@ pub fn data() -> Data {
 }
 
 pub fn damaged(rebuild: Rebuild) -> Contents {
-    Contents::Damaged(Box::new(Damage { text: "damaged".to_owned(), origin: Origin::default(), rebuild }))
+    Contents::Damaged(Box::new(Damage { text: "damaged".to_owned(), origin: FileIdentity::default(), rebuild }))
 }
 
 /// What the start of m1 meets.
