@@ -17,6 +17,7 @@ use kvorum_store::Member;
 use super::addresses::{EndpointMismatch, Resolve, same_endpoints, same_texts};
 use super::versions::{self, Answer};
 use super::{PeerMembers, Peers};
+use crate::start_mark::has_published;
 use kvorum_base::golang::quote;
 use kvorum_base::ids;
 use kvorum_base::urls::{self, Url};
@@ -360,7 +361,7 @@ pub async fn check_admission(
     }
 
     // Learners that join at the same time would wait for each other's answers.
-    let is_joining = |id| remotes.iter().any(|remote| remote.id == id && remote.is_learner && !remote.has_started());
+    let is_joining = |id| remotes.iter().any(|remote| remote.id == id && remote.is_learner && !has_published(remote));
     let asked: Vec<Member> = members.iter().filter(|member| !is_joining(member.id)).cloned().collect();
     if !is_compatible(&asked, *member_id, config.request_timeout, peers).await {
         return Err(with_remedy("incompatible with current running cluster", remedies::INCOMPATIBLE));

@@ -6,6 +6,8 @@ use kvorum_base::ids;
 use kvorum_base::random::mix;
 use kvorum_store::Member;
 
+use crate::start_mark::has_published;
+
 /// A copy of a disk is recognized for this many repairs after it was made.
 const SUCCESSORS_MAX: usize = 100;
 
@@ -17,7 +19,7 @@ pub(crate) fn is_successor(member: &Member, id: MemberId) -> bool {
 
 /// Whether `member` is a learner that was added in the place of the member `id`, and has never run.
 pub(crate) fn is_seat_of(member: &Member, id: MemberId) -> bool {
-    member.is_learner && !member.has_started() && is_successor(member, id)
+    member.is_learner && !has_published(member) && is_successor(member, id)
 }
 
 /// The id of the member that replaces `old`. If the new member shall vote, its id says so: see [`promotes_itself`].

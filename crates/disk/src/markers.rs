@@ -74,6 +74,8 @@ pub enum Marker {
     RecoverRequest,
     /// The member's reply to that.
     RecoverReply,
+    /// An empty file, which that tool locks while it waits for the reply.
+    RecoverLock,
 }
 
 impl Marker {
@@ -90,6 +92,7 @@ impl Marker {
             Self::ClusterExists => "cluster-exists",
             Self::RecoverRequest => "recover-request",
             Self::RecoverReply => "recover-reply",
+            Self::RecoverLock => "recover-lock",
         }
     }
 
@@ -97,7 +100,9 @@ impl Marker {
         match self {
             Self::LogIdOfLog | Self::Replay => &places.wal,
             // These must outlast the folder `member`, or are needed before it exists.
-            Self::Repair | Self::ClusterExists | Self::RecoverRequest | Self::RecoverReply => places.data_directory(),
+            Self::Repair | Self::ClusterExists | Self::RecoverRequest | Self::RecoverReply | Self::RecoverLock => {
+                places.data_directory()
+            }
             _ => &places.member,
         }
     }

@@ -23,10 +23,10 @@ pub enum Change {
     MoveMember(Note),
     /// Lets a member on an older copy of its disk run again.
     Resume(Resumption),
-    /// Copies all files of the member, and then saves what is left of the request. A failure ends the request.
+    /// Copies all files of the member. A failure ends the request.
     KeepCopy {
         unix_seconds: u64,
-        rest: RecoverRequest,
+        request: RecoverRequest,
     },
     Reply(RecoverRequest, Census),
 }
@@ -47,9 +47,8 @@ impl Change {
                 notes::save_repair(files, note)
             }
             Self::Resume(resumption) => notes::save_resumption(files, resumption),
-            Self::KeepCopy { unix_seconds, rest } => aside::copy_member(&**file_system, places, *unix_seconds)
-                .and_then(|()| rest.write(files))
-                .or_else(|error| rest.reply(files, Veto::CopyFailed(error.to_string()).into())),
+            Self::KeepCopy { unix_seconds, request } => aside::copy_member(&**file_system, places, *unix_seconds)
+                .or_else(|error| request.reply(files, Veto::CopyFailed(error.to_string()).into())),
             Self::Reply(request, census) => request.reply(files, census.clone()),
         }
     }

@@ -100,6 +100,8 @@ struct Attempt {
     /// What to tell the operator while that proposal is under way.
     reason_for_letter: Option<String>,
     has_warned_of_rebuild: bool,
+    /// The order of `kvorumutl recover` for which the files were copied.
+    copied_for: Option<RecoverRequest>,
     /// With `--force-new-cluster`: the other members have had the time to open their ports.
     has_awaited_peers: bool,
     /// The disk is an older copy, and the member cannot return under its id.

@@ -735,8 +735,8 @@ impl HubState {
     }
 
     /// Answers a progress request once this thread has the events of all revisions that an earlier read can have seen.
-    /// After an older revision, a GET of Kubernetes would wait 100 ms for its next request. Only one request of a stream
-    /// waits; a further one is answered at once.
+    /// After an older revision, a GET of Kubernetes would wait 100 ms for its next request. Only one request of a
+    /// stream waits; a further one is answered at once.
     pub(super) fn answer_progress_request(&mut self, stream: usize) {
         let wanted = self.header.store_revision();
         let revision = self.current_revision();

@@ -5,8 +5,8 @@
 //! member refuses a database without a log, so it cannot start on an incomplete restore. A restore never removes or
 //! overwrites the operator's files.
 //!
-//! The data directory also gets an *origin* ([`OriginMark`]): a file that records the restored revision, and the timeline
-//! if the source was an archive. The archiver uses the origin to tell the restored history from earlier ones.
+//! The data directory also gets an *origin* ([`OriginMark`]): a file that records the restored revision, and the
+//! timeline if the source was an archive. The archiver uses the origin to tell the restored history from earlier ones.
 
 use std::path::PathBuf;
 use std::sync::Arc;

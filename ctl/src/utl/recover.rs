@@ -2,14 +2,15 @@
 //! (`kvorum_cluster::lost_majority`); this command shows its census, and passes the operator's answer on.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use kvorum_base::golang::printable;
 use kvorum_cluster::lost_majority::{Census, CensusRow, Fate, Veto};
 use kvorum_disk::directory::{MemberPaths, aside};
-use kvorum_disk::{DiskError, Marker, MemberFiles};
+use kvorum_disk::file::File;
+use kvorum_disk::{DiskError, Marker, MemberFiles, OpenMode};
 use kvorum_start::recover_request::{RecoverOrder, RecoverRequest};
 use rustix::fs::{FlockOperation, flock};
 
@@ -32,8 +33,8 @@ pub(super) const COMMAND: Command = Command {
     name: "recover",
     about: "Continue a cluster from one survivor, after most members have lost their data",
     long: "Continue a cluster from one survivor, after most members have lost their data for good. Run this on the\n\
-           survivor's machine or in its pod, while the member runs. The command shows what is left of each member, and\n\
-           asks for confirmation. It refuses if a quorum exists, or if another survivor has newer data.\n\n\
+           survivor's machine or in its pod, while the member runs. The command shows what is left of each member,\n\
+           and asks for confirmation. It refuses if a quorum exists, or if another survivor has newer data.\n\n\
            The member keeps a copy of its files, and becomes the only voter. The other members return when they start\n\
            with an empty data directory, or with --auto-repair. No setting has to change.",
     flags: &[DATA_DIRECTORY, YES, NO_COPY],
@@ -56,6 +57,7 @@ fn recover(parsed: &Parsed) -> Result<String, Failure> {
     }
 
     let files = MemberFiles::real(MemberPaths::new(data, None));
+    become_owner(&files.places).map_err(|error| to_failure(&DiskError::new("become the owner of", data, error)))?;
     let census = exchange(&files, None)?;
     let last = census.own_log().ok_or_else(|| to_failure(&Veto::NoData))?;
     println!("{WARNING}");
@@ -78,9 +80,12 @@ fn recover(parsed: &Parsed) -> Result<String, Failure> {
 
 /// Sends a request to the member, and prints its census. Fails if that has a veto.
 fn exchange(files: &MemberFiles, order: Option<RecoverOrder>) -> Result<Census, Failure> {
-    let request = RecoverRequest { nonce: RandomState::new().hash_one(Instant::now()), order };
-    let replied = send(files, &request).map_err(|error| to_failure(&error)).and_then(|()| await_reply(files, &request));
-    let census = replied.inspect_err(|_| drop(files.remove(Marker::RecoverRequest)))?;
+    let request = RecoverRequest { nonce: RandomState::new().hash_one(Instant::now()), order, is_abandoned: false };
+    let _lock = lock(files).map_err(|error| to_failure(&error))?;
+    let sent = request.write(files);
+    let replied = sent.map_err(|error| to_failure(&error)).and_then(|()| await_reply(files, &request));
+    drop(files.remove(Marker::RecoverLock));
+    let census = replied?;
 
     if !census.rows.is_empty() {
         let rows: Vec<_> = census.rows.iter().map(cells).collect();
@@ -92,18 +97,27 @@ fn exchange(files: &MemberFiles, order: Option<RecoverOrder>) -> Result<Census, 
     }
 }
 
-/// Writes the request. If root does that, the file must go to the user that owns the member's files.
-fn send(files: &MemberFiles, request: &RecoverRequest) -> Result<(), DiskError> {
-    request.write(files)?;
-    let owner = files.places.member.metadata().or_else(|_| files.places.data_directory().metadata());
-    let path = files.path(Marker::RecoverRequest);
-    if let (Ok(owner), Ok(written)) = (owner, path.metadata())
-        && written.uid() == 0
-        && owner.uid() != 0
-    {
-        lchown(&path, Some(owner.uid()), None).map_err(DiskError::at("change the owner of", &path))?;
+/// Takes the lock that shows the member that this process waits.
+fn lock(files: &MemberFiles) -> Result<Box<dyn File>, DiskError> {
+    let path = files.path(Marker::RecoverLock);
+    let file = files.file_system.open(&path, OpenMode::CreateEmpty).map_err(DiskError::at("create", &path))?;
+    if !file.try_lock().map_err(DiskError::at("lock", &path))? {
+        return Err(DiskError::new("lock", &path, std::io::Error::other("another `kvorumutl recover` runs")));
     }
-    Ok(())
+    Ok(file)
+}
+
+/// Lets root continue as the user that owns the member's files. The member must be able to open what this process
+/// writes, and root must follow no link that this user has put into the data directory.
+#[allow(unsafe_code)]
+fn become_owner(places: &MemberPaths) -> std::io::Result<()> {
+    let directory = places.data_directory().metadata()?;
+    let owner = places.member.symlink_metadata().map_or(directory.uid(), |member| member.uid());
+    // SAFETY: these calls take and return only numbers.
+    let has_failed = unsafe {
+        libc::geteuid() == 0 && owner != 0 && (libc::setgid(directory.gid()) != 0 || libc::setuid(owner) != 0)
+    };
+    if has_failed { Err(std::io::Error::last_os_error()) } else { Ok(()) }
 }
 
 fn await_reply(files: &MemberFiles, request: &RecoverRequest) -> Result<Census, Failure> {
@@ -119,7 +133,7 @@ fn await_reply(files: &MemberFiles, request: &RecoverRequest) -> Result<Census, 
         }
 
         // The lock is free for a moment when the member restarts, and the request ends a moment before the reply.
-        let is_pending = RecoverRequest::read(files).is_some_and(|pending| pending.nonce == request.nonce);
+        let is_pending = files.path(Marker::RecoverRequest).exists();
         let is_at_work = is_pending && is_in_use(files.places.data_directory())?;
         if !is_at_work && !was_at_work {
             return Err(to_failure("the member has stopped, or could not reply").with_detail("Its log says why."));

@@ -20,12 +20,11 @@ pub async fn serve_requests(core: &Core, dialer: &Dialer, bridge: &PeerBridge) {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let to_read = files.clone();
         let Ok(Some(request)) = spawn_blocking(move || RecoverRequest::read(&to_read)).await else { continue };
-        if request.order.is_some() && core.leader().is_none() {
-            return core.lifecycle.ask_for_restart();
-        }
 
         let census = match request.order {
-            Some(_) => Veto::Quorum.into(),
+            _ if request.is_abandoned => Census::default(),
+            Some(_) if has_quorum(core).await => Veto::Quorum.into(),
+            Some(_) => return core.lifecycle.ask_for_restart(),
             None => take_census(core, dialer, bridge).await,
         };
         let to_write = files.clone();
@@ -41,11 +40,16 @@ async fn take_census(core: &Core, dialer: &Dialer, bridge: &PeerBridge) -> Censu
     let lists = questions::ask_for_evidence(dialer, urls, dialer.answer_time_max()).await;
 
     let mut census = Census::take(&bridge.standing(), &cluster, &survey, &lists);
-    if core.leader().is_some() && core.linearize().await.is_ok() {
+    if has_quorum(core).await {
         census.veto = Some(Veto::Quorum);
     } else if core.config.cluster.force_new_cluster {
         // A member with this flag never restarts itself.
         census.veto.get_or_insert(Veto::ForceFlag);
     }
     census
+}
+
+/// Knowing a leader is no proof, because a learner never forgets its leader.
+async fn has_quorum(core: &Core) -> bool {
+    core.leader().is_some() && core.linearize().await.is_ok()
 }

@@ -65,7 +65,8 @@ pub struct PeerBridge {
     is_checking_report: AtomicBool,
     snapshots: Snapshots,
     hashes: HashLimiter,
-    /// The conditions on which this member has last returned from an older copy of its disk. Others may still need them.
+    /// The conditions on which this member has last returned from an older copy of its disk. Others may still need
+    /// them.
     resumption: Option<Resumption>,
 }
 
@@ -190,8 +191,8 @@ impl PeerBridge {
         let bridge = Weak::clone(&self.weak_self);
         let body = move || {
             // A removal that is not in the member's own log may be that of a repair or of `kvorumutl recover`.
-            let has_missed_removal =
-                core.leader().is_none() && !core.reader.members().removed.contains(&core.config.member_id);
+            let has_missed_removal = (core.leader().is_none() || core.status.is_learner())
+                && !core.reader.members().removed.contains(&core.config.member_id);
             let may_return = flags.repairs_itself && (has_missed_removal || !core.lifecycle.is_ready());
             let transport = bridge.upgrade().filter(|_| may_return).and_then(|bridge| bridge.transport());
             let successor = transport.and_then(|transport| repair::find_successor(&core, &transport, &flags));

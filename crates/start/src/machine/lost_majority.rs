@@ -25,13 +25,14 @@ impl Start {
 
         match request.order {
             // A crash has interrupted the recovery after it had changed the log.
-            Some(RecoverOrder { copy_unix_seconds: None, .. }) if data.is_only_voter() => {
-                return self.obey(now, request);
-            }
+            Some(order) if order.last != data.last && data.is_only_voter() => return self.obey(now, request),
+            _ if request.is_abandoned => return reply(Census::default()),
             Some(order) if order.last != data.last => return reply(Veto::LogHasChanged.into()),
-            Some(order @ RecoverOrder { copy_unix_seconds: Some(unix_seconds), .. }) => {
-                let rest = RecoverRequest { order: Some(RecoverOrder { copy_unix_seconds: None, ..order }), ..request };
-                return Action::Change(Change::KeepCopy { unix_seconds, rest });
+            Some(RecoverOrder { copy_unix_seconds: Some(unix_seconds), .. })
+                if self.attempt.copied_for != Some(request) =>
+            {
+                self.attempt.copied_for = Some(request);
+                return Action::Change(Change::KeepCopy { unix_seconds, request });
             }
             _ => {}
         }

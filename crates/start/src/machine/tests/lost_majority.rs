@@ -8,7 +8,11 @@ use crate::recover_request::RecoverOrder;
 
 /// m1 has these data, the others are silent, and the operator has confirmed the recovery of [`data`].
 fn ordered(stored: Data, copy_unix_seconds: Option<u64>) -> Scene {
-    let request = RecoverRequest { nonce: 1, order: Some(RecoverOrder { last: data().last, copy_unix_seconds }) };
+    let request = RecoverRequest {
+        nonce: 1,
+        is_abandoned: false,
+        order: Some(RecoverOrder { last: data().last, copy_unix_seconds }),
+    };
     Scene { running: Vec::new(), recover_request: Some(request), ..Scene::new(Contents::Sound(stored)) }
 }
 
@@ -39,8 +43,15 @@ fn the_copy_comes_first_and_a_voter_that_returns_meanwhile_ends_the_recovery() {
 
 #[test]
 fn neither_a_question_nor_a_forgotten_order_forces_a_cluster() {
-    let asked = Scene { recover_request: Some(RecoverRequest { nonce: 1, order: None }), ..ordered(data(), None) };
-    for (mut scene, veto) in [(asked, None), (ordered(later_data(), None), Some(&Veto::LogHasChanged))] {
+    let asked = Scene {
+        recover_request: Some(RecoverRequest { nonce: 1, is_abandoned: false, order: None }),
+        ..ordered(data(), None)
+    };
+    let mut abandoned = ordered(data(), Some(5));
+    abandoned.recover_request.as_mut().expect("it is ordered").is_abandoned = true;
+    for (mut scene, veto) in
+        [(asked, None), (abandoned, None), (ordered(later_data(), None), Some(&Veto::LogHasChanged))]
+    {
         let mut process = scene.begin();
         assert_replies_and_restarts(&mut scene, &mut process, veto);
     }
@@ -50,5 +61,5 @@ fn neither_a_question_nor_a_forgotten_order_forces_a_cluster() {
 fn a_recovery_that_has_changed_the_log_is_completed() {
     let mut forced = later_data();
     forced.members.values_mut().skip(1).for_each(|member| member.is_learner = true);
-    assert!(matches!(ordered(forced, None).action(), Action::Run(Permit::Recover(_))));
+    assert!(matches!(ordered(forced, Some(5)).action(), Action::Run(Permit::Recover(_))));
 }

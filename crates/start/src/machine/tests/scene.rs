@@ -147,9 +147,8 @@ impl Scene {
             Action::Change(Change::SaveRepair(note)) => self.note = Some(note.clone()),
             Action::Change(Change::MoveMember(note)) => self.mount(Contents::Empty, Some(note.clone())),
             Action::Change(Change::MoveDatabase(note)) => self.mount(Contents::Sound(data()), Some(note.clone())),
-            Action::Change(Change::KeepCopy { rest, .. }) => self.recover_request = Some(*rest),
             Action::Change(Change::Reply(..)) => self.recover_request = None,
-            Action::Change(Change::Resume(_)) | Action::Send(_) => {}
+            Action::Change(Change::Resume(_) | Change::KeepCopy { .. }) | Action::Send(_) => {}
             _ => return Some(action),
         }
         let event = if matches!(action, Action::Send(_)) { Event::Sent(self.delivery.clone()) } else { Event::Done };

@@ -1,5 +1,8 @@
 //! `kvorumutl recover`, and the return of the other members after it.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::Stdio;
+
 use super::*;
 
 fn recover_command(member: &Member, flags: &[&str]) -> Command {
@@ -48,6 +51,8 @@ fn one_command_brings_all_members_back_after_two_disks_are_lost_and_again_later(
             assert!(kept_folders(&cluster.members[0]).is_empty());
             recover(&cluster.members[0], "y\n").check(0, &["The cluster continues"]);
             assert_whole(&cluster.members).await;
+            let has_waited = |member: &Member| member.log().contains("failed to get downgrade enabled status");
+            assert!(!cluster.members.iter().any(has_waited), "the returning members have asked each other");
 
             let [kept] = &kept_folders(&cluster.members[0])[..] else { panic!("one copy is kept") };
             let mut verify = command::kvorumutl();
@@ -139,5 +144,39 @@ fn two_survivors_that_get_the_command_together_do_not_split_the_cluster() {
             at(0).await.check(0, &[]);
         }
         assert_whole(&cluster.members[..2]).await;
+    });
+}
+
+#[test]
+fn a_learner_that_still_knows_its_leader_can_be_the_survivor() {
+    run(async {
+        let mut cluster = cluster_of(1, &[]).await;
+        let learner = cluster.join(&kvorum(), true, 0).await;
+        lose_disk(&mut cluster.members[0]);
+        recover(&cluster.members[learner], "y\n").check(0, &[]);
+        assert_whole(&cluster.members[learner..]).await;
+    });
+}
+
+#[test]
+fn an_order_ends_with_its_command() {
+    run(async {
+        let mut cluster = cluster_of(3, &[]).await;
+        cluster.members[1..].iter_mut().for_each(Member::kill);
+        let survivor = &mut cluster.members[0];
+        let mut tool =
+            recover_command(survivor, &[]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
+        let mut lines = BufReader::new(tool.stdout.take().expect("it is piped")).lines();
+        assert!(lines.any(|line| line.expect("it is text").contains("two clusters")));
+
+        survivor.kill();
+        writeln!(tool.stdin.take().expect("it is piped"), "y").expect("the tool reads");
+        until_value("the order is written", || data(survivor).join("recover-request").exists(), |is| *is).await;
+        tool.kill().and_then(|()| tool.wait()).expect("it ends");
+
+        launch_again(survivor).await;
+        assert_eq!(std::fs::read_dir(data(survivor)).expect("it exists").count(), 1);
+        cluster.members[1].launch().expect("it starts");
+        assert_eq!(read(&cluster.members[1], "account").await.0, cluster.members[1].id);
     });
 }
