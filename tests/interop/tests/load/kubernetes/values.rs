@@ -119,7 +119,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ("restore.at=latest,restore.snapshot=upload", "either restore.at"),
     ("previousMembers=3,tls.users={app}", "set tls.source=existing"),
     ("extraEnv[0].name=ETCD_DATA_DIR", "remove ETCD_DATA_DIR"),
-    ("extraFlags={-force-new-cluster=1}", "kvorumutl recover"),
+    ("extraFlags={--force-new-cluster=1}", "kvorumutl recover"),
     ("extraEnv[0].name=ETCD_FORCE_NEW_CLUSTER,extraEnv[0].valueFrom.secretKeyRef.name=a", "kvorumutl recover"),
     ("extraFlags={--force-new-cluster},members=1,previousMembers=3,tls.source=existing", "kvorumutl recover"),
     ("restore.timeline=1", "need restore.at"),
