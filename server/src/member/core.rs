@@ -672,8 +672,8 @@ impl Core {
         tracing::info!(leader = %to_hex(leader), member, term = term.0, "elected leader");
     }
 
-    /// Begins or ends the isolation of a member that has lost its files. An isolated member sends and handles no raft
-    /// messages, and reports that it has no leader.
+    /// Begins or ends the isolation of a member that has lost its files, or was removed. An isolated member sends and
+    /// handles no raft messages, and reports that it has no leader.
     pub fn isolate(&self, is_isolated: bool) {
         self.status.set_isolated(is_isolated);
         self.status.record_leader_change(self.now());

@@ -185,15 +185,20 @@ impl PeerBridge {
             return;
         }
 
+        // A removal that is not in the member's own log may be that of a repair or of `kvorumutl recover`.
+        let has_missed_removal = (core.leader().is_none() || core.status.is_learner())
+            && !core.reader.members().removed.contains(&core.config.member_id);
+        let may_return = self.flags.repairs_itself && (has_missed_removal || !core.lifecycle.is_ready());
+        if may_return {
+            // Removed members could otherwise elect one of them, whose entries would look like lost writes.
+            core.isolate(true);
+        }
+
         let core = Arc::clone(core);
         let flags = self.flags.clone();
         let directory = MemberPaths::new(&flags.data_dir, None).member;
         let bridge = Weak::clone(&self.weak_self);
         let body = move || {
-            // A removal that is not in the member's own log may be that of a repair or of `kvorumutl recover`.
-            let has_missed_removal = (core.leader().is_none() || core.status.is_learner())
-                && !core.reader.members().removed.contains(&core.config.member_id);
-            let may_return = flags.repairs_itself && (has_missed_removal || !core.lifecycle.is_ready());
             let transport = bridge.upgrade().filter(|_| may_return).and_then(|bridge| bridge.transport());
             let successor = transport.and_then(|transport| repair::find_successor(&core, &transport, &flags));
             if let Some(successor) = successor {

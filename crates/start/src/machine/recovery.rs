@@ -38,11 +38,11 @@ impl Start {
                 self.decide(now)
             }
             rollback::Step::StayOut => Action::Exit(Exit::Refusal(format!(
-                "data loss in the cluster: this member's disk is an older copy, but the other members went on from \
-                 even older ones, and lack committed log entries that this member has. Keep {}, and make a copy before \
-                 anything else. If the others have the data that you want, move it away, and replace this member. \
-                 Otherwise stop them, start the member with the newest data with --force-new-cluster, and add the \
-                 others again with empty data directories",
+                "data loss in the cluster: the other members went on from older data, after a recovery or from copies \
+                 of their disks, and lack committed log entries that this member has. Keep {}, and make a copy before \
+                 anything else. If the others have the data that you want, move it away, and replace this member. To \
+                 give up all that they have written since, stop them, start this member with --force-new-cluster, and \
+                 add the others again with empty data directories",
                 self.settings.flags.data_dir.join("member").display()
             ))),
         }

@@ -66,8 +66,7 @@ impl Core {
         if self.is_stopping() {
             return None;
         }
-        // A member that is isolated, because its files were deleted or moved, drops all messages. It counts heartbeats,
-        // to learn whether the others still have a leader.
+        // An isolated member drops all messages. It counts heartbeats, to learn whether the others have a leader.
         if self.status.is_isolated() {
             if messages.iter().any(|message| message.r#type() == raftpb::MessageType::MsgHeartbeat) {
                 self.files.count_leader_message();

@@ -180,3 +180,18 @@ fn an_order_ends_with_its_command() {
         assert_eq!(read(&cluster.members[1], "account").await.0, cluster.members[1].id);
     });
 }
+
+#[test]
+fn a_majority_that_returns_on_its_old_data_joins_the_survivor() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[REPAIR, "--election-timeout=2000"]).await;
+        cluster.members[0].client().put("account", VALUE).await;
+        cluster.agree().await;
+        cluster.members[1..].iter_mut().for_each(Member::kill);
+        recover(&cluster.members[0], "y\n").check(0, &[]);
+
+        cluster.members[1..].iter_mut().for_each(|member| member.launch().expect("it starts"));
+        assert_whole(&cluster.members).await;
+        assert!(cluster.members.iter().all(|member| kept_folders(member).len() == 1));
+    });
+}
