@@ -6,6 +6,7 @@ use std::ops::Add;
 
 use super::comparison::{Comparison, Contender, Finding};
 use super::cost::{CLIENTS, Cost, Criterion, Figure, Outcome};
+use super::schedule::Situation;
 
 /// The costs of a round's events in its first run, and its findings.
 pub fn round(comparison: &Comparison) -> String {
@@ -20,16 +21,22 @@ pub fn round(comparison: &Comparison) -> String {
     lines.join("\n")
 }
 
-/// The sums over those events that all clusters have reached in the first run, and all findings.
+/// The sums, by situation, over those events that all clusters have reached in the first run, and all findings.
 pub fn summary(comparisons: &[Comparison]) -> String {
-    let mut costs: BTreeMap<Contender, Vec<&Cost>> = BTreeMap::new();
-    for run in comparisons.iter().map(|comparison| &comparison.runs[0]) {
-        let reached = run.values().map(Vec::len).min().unwrap_or(0);
-        run.iter().for_each(|(contender, own)| costs.entry(*contender).or_default().extend(&own[..reached]));
+    let mut costs: BTreeMap<(Situation, Contender), Vec<&Cost>> = BTreeMap::new();
+    for Comparison { round, runs, .. } in comparisons {
+        let reached = runs[0].values().map(Vec::len).min().unwrap_or(0);
+        for (contender, own) in &runs[0] {
+            for (step, cost) in round.steps.iter().zip(&own[..reached]) {
+                costs.entry((step.situation(round.members), *contender)).or_default().push(cost);
+            }
+        }
     }
 
     let mut lines = vec![head("events")];
-    lines.extend(costs.iter().map(|(contender, costs)| row(costs.len(), *contender, costs)));
+    for ((situation, contender), costs) in &costs {
+        lines.push(row(format!("{} {situation}", costs.len()), *contender, costs));
+    }
     let worse: Vec<String> = comparisons.iter().flat_map(worse_events).collect();
     lines.push(format!("\nEvents in which this build is worse: {}\n", worse.len()));
     lines.extend(worse);
@@ -151,7 +158,7 @@ mod tests {
         });
         let text = summary(&[comparison]);
         for part in [
-            "| 1 | etcd | 0.0 / 0.0 | 1 / 0 | 0 / 0 | 0 / 0 | 0 | 0 |\n",
+            "| 1 with a working majority | etcd | 0.0 / 0.0 | 1 / 0 | 0 / 0 | 0 / 0 | 0 | 0 |\n",
             "this build is worse: 1\n",
             " is killed and stays down (seed 1, event 1)\n",
             "  - failed calls of clientv3; this build: 10, 20; etcd: 1, 1; mostly put: refused\n",

@@ -88,6 +88,16 @@ pub struct Step {
     pub is_one_down: bool,
 }
 
+/// What limits how soon any server can take writes during an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Situation {
+    MajorityWorks,
+    /// Only the election timeout tells a frozen leader from a slow one.
+    FrozenLeader,
+    /// No write can succeed until the fault has passed.
+    NoMajority,
+}
+
 /// What happens to one new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Round {
@@ -102,6 +112,22 @@ impl Step {
         use Event::{Backup, Grow, MoveLeader, Replace, Restart, Shrink, Upgrade};
         !self.is_one_down
             && matches!(self.event, Restart(_) | MoveLeader | Upgrade | Grow | Shrink(_) | Replace | Backup)
+    }
+
+    pub fn situation(&self, members: usize) -> Situation {
+        use Event::*;
+        let hit = match self.event {
+            MachineReturns | MoveLeader | Grow | Backup | SlowPeer(_) | DistantPeers => 0,
+            Replace => usize::from(!self.is_one_down),
+            MachineFails(_) | Restart(_) | Kill(_) | Freeze(_) | Upgrade | Shrink(_) => 1,
+            LateVolume | StalledDisk(_) | FlippedBit(_) | EmptyDisk | OlderDisk => 1,
+            KillAll | Restore | LateVolumes => return Situation::NoMajority,
+        };
+        match self.event {
+            _ if hit + usize::from(self.is_one_down) > members / 2 => Situation::NoMajority,
+            Freeze(Leader) => Situation::FrozenLeader,
+            _ => Situation::MajorityWorks,
+        }
     }
 }
 
@@ -136,6 +162,16 @@ impl fmt::Display for Target {
         formatter.write_str(match self {
             Follower => "a follower",
             Leader => "the leader",
+        })
+    }
+}
+
+impl fmt::Display for Situation {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Situation::MajorityWorks => "with a working majority",
+            Situation::FrozenLeader => "with a frozen leader",
+            Situation::NoMajority => "without a working majority",
         })
     }
 }
@@ -213,5 +249,14 @@ mod tests {
             }
             assert!(!is_down, "{steps:?}");
         }
+    }
+
+    #[test]
+    fn a_second_fault_takes_the_majority_of_three_members_but_not_of_five() {
+        let situations = |event, is_one_down| [3, 5].map(|members| Step { event, is_one_down }.situation(members));
+        assert_eq!(situations(Event::Kill(Leader), false), [Situation::MajorityWorks; 2]);
+        assert_eq!(situations(Event::Freeze(Leader), true), [Situation::NoMajority, Situation::FrozenLeader]);
+        assert_eq!(situations(Event::Replace, true), [Situation::MajorityWorks; 2]);
+        assert_eq!(situations(Event::KillAll, false), [Situation::NoMajority; 2]);
     }
 }
