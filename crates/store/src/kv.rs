@@ -24,6 +24,7 @@ pub(crate) mod records;
 mod selection;
 mod sort_buffer;
 mod sort_values;
+mod sorted_revisions;
 mod stamps;
 mod steps;
 mod tombstone_run;

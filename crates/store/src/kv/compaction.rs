@@ -11,20 +11,16 @@
 //!
 //! A compaction that a restart interrupts starts over; removing a record twice does no harm.
 
-use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
-
-use bytes::Bytes;
-use prost::encoding::{decode_varint, encode_varint};
 
 use super::hash::{FinishedHash, KeyHasher, any_key};
 use super::index::Index;
 use super::reader_wait::Wait;
 use super::records::visit_records;
+use super::sorted_revisions::SortedRevisions;
 use super::write::Uncommitted;
 use crate::backend::{BackendError, Operation};
 use crate::kv::tombstone_run::TombstoneRun;
@@ -68,11 +64,11 @@ enum Phase {
         /// The highest number of chunks (groups of neighbouring keys) that the index has had in this phase, for the
         /// progress estimate. The current number is misleading, because the compaction itself removes chunks.
         chunks: usize,
-        dropped: Dropped,
+        dropped: SortedRevisions,
         hash: Option<u32>,
     },
     Remove {
-        dropped: Dropped,
+        dropped: SortedRevisions,
         hash: Option<u32>,
     },
 }
@@ -154,71 +150,9 @@ impl HashJob {
     }
 }
 
-/// The revisions that a compaction has dropped from the index, but not yet removed from the backend, each with whether
-/// it is a tombstone. They are packed into a few bytes each, as they were in the index.
-///
-/// The revisions are found in key order and needed in revision order. One large sort would block the writer, so each
-/// step adds a sorted run, and `take` merges the runs one revision at a time.
-#[derive(Default)]
-struct Dropped {
-    runs: BinaryHeap<Reverse<Run>>,
-    added: u64,
-    taken: u64,
-}
-
-/// The sorted revisions that one compaction step has dropped. Runs are ordered by `next`, their lowest revision, which
-/// no two runs share.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Run {
-    next: (Revision, bool),
-    /// The revisions after `next`. Each is two varints: how far its main revision is above the preceding one, and its
-    /// sub revision with a further, lowest bit for a tombstone.
-    rest: Bytes,
-}
-
-impl Run {
-    fn of(sorted: &[(Revision, bool)]) -> Option<Self> {
-        let mut rest = Vec::new();
-        for ((before, _), (revision, is_tombstone)) in sorted.iter().zip(sorted.get(1..)?) {
-            encode_varint(revision.main.abs_diff(before.main), &mut rest);
-            encode_varint(revision.sub.unsigned_abs() << 1 | u64::from(*is_tombstone), &mut rest);
-        }
-        Some(Self { next: sorted[0], rest: Bytes::copy_from_slice(&rest) })
-    }
-
-    fn unpack_following(&mut self) -> Option<(Revision, bool)> {
-        let distance = decode_varint(&mut self.rest).ok()?.cast_signed();
-        let sub = decode_varint(&mut self.rest).ok()?.cast_signed();
-        Some((Revision::new(self.next.0.main + distance, sub >> 1), sub & 1 == 1))
-    }
-}
-
-impl Dropped {
-    fn add(&mut self, mut revisions: Vec<(Revision, bool)>) {
-        self.added += revisions.len() as u64;
-        revisions.sort_unstable();
-        self.runs.extend(Run::of(&revisions).map(Reverse));
-    }
-
-    /// Removes and returns the lowest revision.
-    fn take(&mut self) -> Option<(Revision, bool)> {
-        let mut lowest = self.runs.peek_mut()?;
-        self.taken += 1;
-        let Reverse(run) = &mut *lowest;
-        match run.unpack_following() {
-            Some(next) => Some(std::mem::replace(&mut run.next, next)),
-            None => Some(PeekMut::pop(lowest).0.next),
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.runs.is_empty()
-    }
-}
-
 impl Phase {
     fn drop(hash: Option<u32>) -> Self {
-        Self::Drop { next_key: Box::default(), chunks: 0, dropped: Dropped::default(), hash }
+        Self::Drop { next_key: Box::default(), chunks: 0, dropped: SortedRevisions::default(), hash }
     }
 }
 
@@ -441,18 +375,5 @@ mod tests {
         let due = (10_000..70_000).filter(|target| is_hash_due(target - 1, *target, 100 * target.unsigned_abs()));
         assert_eq!(due.collect::<Vec<i64>>(), [16_384, 32_768, 65_536]);
         assert!(is_hash_due(-1, 2, 3_000_000));
-    }
-
-    #[test]
-    fn dropped_revisions_are_taken_in_ascending_order() {
-        let mut dropped = Dropped::default();
-        for run in [vec![9, 2, 5], vec![], vec![7], vec![1, 8, 3, 6, 4]] {
-            dropped.add(run.into_iter().map(|main| (Revision::new(main << 20, main << 28), main % 3 == 1)).collect());
-        }
-        let taken: Vec<(Revision, bool)> = std::iter::from_fn(|| dropped.take()).collect();
-        let expected: Vec<(Revision, bool)> =
-            (1..=9).map(|main| (Revision::new(main << 20, main << 28), main % 3 == 1)).collect();
-        assert_eq!(taken, expected);
-        assert!(dropped.is_empty());
     }
 }
