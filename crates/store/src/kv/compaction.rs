@@ -354,7 +354,7 @@ fn begin_hash(shared: &SharedStore, previous: i64, target: i64) -> KeyHasher {
         entry.stamp_at(target).is_some_and(|stamp| !stamp.is_tombstone() || stamp.revision.main == target)
     };
     let anything_kept = previous > 0 && any_key(shared, kept);
-    KeyHasher::new(previous, target, anything_kept)
+    KeyHasher::new(shared, previous, target, anything_kept)
 }
 
 #[cfg(test)]

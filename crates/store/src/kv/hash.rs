@@ -1,12 +1,12 @@
 //! Hashes of the stored data, equal to etcd's: CRC-32C over keys and values in order.
 
-use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::change_counts::Census;
-use super::index::{Interval, IntervalEnd};
+use super::index::{Interval, IntervalEnd, KeyEntry};
 use super::records::visit_records;
+use super::sorted_revisions::SortedRevisions;
 use crate::backend::{BackendError, Bucket};
 use crate::error::ReadError;
 use crate::event::checked_key_of;
@@ -14,8 +14,8 @@ use crate::keyspace::meta;
 use crate::revision::Revision;
 use crate::shared::{Pin, SharedStore};
 
-/// How many records a hash reads in one backend transaction, and how many keys `any_key` visits before it releases the
-/// index lock.
+/// How many records a hash reads in one backend transaction, and how many keys `visit_keys` visits before it releases
+/// the index lock.
 pub const HASH_STEP_RECORDS: usize = 1000;
 
 /// etcd keeps the hashes of this many compactions.
@@ -73,13 +73,14 @@ impl FinishedHashes {
 
 /// The running hash of the key bucket up to a revision.
 ///
-/// A revision up to the compact revision is hashed only if it is its key's current put at `keep_at` (etcd's "keep"
-/// set). If that set is empty, etcd hashes all records that its compaction has not removed yet, which depends on
+/// A revision up to the compact revision is hashed only if it is its key's current put at the hashed revision (etcd's
+/// "keep" set). If that set is empty, etcd hashes all records that its compaction has not removed yet, which depends on
 /// timing. This hasher then hashes what the compaction leaves in the end.
 pub(crate) struct KeyHasher {
     crc: u32,
     compact_revision: i64,
-    keep_at: i64,
+    /// The "keep" set up to the compact revision. Looking each record up in the index would take most of the time.
+    keep_set: SortedRevisions,
     /// How many records were hashed that the census does not count: a key's current put up to the compact revision, and
     /// the empty records of restores.
     kept: u64,
@@ -89,10 +90,11 @@ pub(crate) struct KeyHasher {
 impl KeyHasher {
     /// Starts a hash up to `revision`. `anything_kept` says whether etcd's "keep" set, the records that a compaction to
     /// `revision` would keep, is non-empty.
-    pub(crate) fn new(compact_revision: i64, revision: i64, anything_kept: bool) -> Self {
+    pub(crate) fn new(shared: &SharedStore, compact_revision: i64, revision: i64, anything_kept: bool) -> Self {
         let keep_at = if anything_kept { revision } else { compact_revision };
+        let keep_set = puts_live_at(shared, keep_at, compact_revision);
         let crc = crc32c::crc32c(Bucket::Key.name().as_bytes());
-        Self { crc, compact_revision, keep_at, kept: 0, census: Census::beginning_at(compact_revision.max(0) + 1) }
+        Self { crc, compact_revision, keep_set, kept: 0, census: Census::beginning_at(compact_revision.max(0) + 1) }
     }
 
     pub(crate) fn add(&mut self, shared: &SharedStore, revision: Revision, tombstone: bool, value: &[u8]) {
@@ -106,12 +108,8 @@ impl KeyHasher {
         // Skip compacted revisions. Records without a readable key are always hashed: the empty record that
         // `snapshot restore --bump-revision` writes, because etcd never compacts it, and a damaged record, so that the
         // hash reveals the damage.
-        if revision.main <= self.compact_revision
-            && let Some(key) = checked_key_of(value)
-        {
-            let index = shared.index.read();
-            let kept = index.entry(key).and_then(|entry| entry.live_at(self.keep_at));
-            if kept.is_none_or(|stamp| stamp.revision != revision) {
+        if revision.main <= self.compact_revision && checked_key_of(value).is_some() {
+            if !self.keep_set.take_through(revision) {
                 return;
             }
             self.kept += 1;
@@ -126,16 +124,9 @@ impl KeyHasher {
     /// wrong hash would raise the CORRUPT alarm, which stops the writes of the healthy members too.
     pub(crate) fn check_complete(&mut self, shared: &SharedStore, revision: i64) -> Result<(), BackendError> {
         self.census.compare(shared.index.read().changes(), revision + 1);
-        let expected = Cell::new(count_empty_records(shared, revision));
-        if self.compact_revision > 0 {
-            any_key(shared, |entry| {
-                let is_kept = entry.live_at(self.keep_at).is_some_and(|put| put.revision.main <= self.compact_revision);
-                expected.set(expected.get() + u64::from(is_kept));
-                false
-            });
-        }
+        let expected = count_empty_records(shared, revision) + self.keep_set.added;
 
-        let is_complete = self.census.first_wrong.is_none() && self.kept == expected.get();
+        let is_complete = self.census.first_wrong.is_none() && self.kept == expected;
         // A received database replaces the records and the index, so a hash that it has overtaken misses some.
         let is_overtaken = shared.purged_revision() > self.compact_revision.max(0);
         if !is_complete && !is_overtaken && shared.backend.suspect_loss() {
@@ -151,26 +142,38 @@ impl KeyHasher {
 
 const ALL_KEYS: Interval<'static> = Interval { from: &[], end: IntervalEnd::Open };
 
-/// Whether any key satisfies the predicate. No key is visited twice. The index lock is released regularly.
-pub(crate) fn any_key(shared: &SharedStore, predicate: impl Fn(&super::index::KeyEntry) -> bool) -> bool {
-    let mut next_key: Vec<u8> = Vec::new();
-    loop {
-        let index = shared.index.read();
-        let mut resume = None;
-        for (position, entry) in index.range(&Interval { from: &next_key, ..ALL_KEYS }).enumerate() {
-            if position == HASH_STEP_RECORDS {
-                resume = Some(entry.key().to_vec());
-                break;
-            }
-            if predicate(entry) {
-                return true;
-            }
-        }
-        match resume {
-            Some(key) => next_key = key,
-            None => return false,
-        }
+/// The puts up to the revision `last` that are their keys' current ones at `revision`.
+fn puts_live_at(shared: &SharedStore, revision: i64, last: i64) -> SortedRevisions {
+    let mut puts = SortedRevisions::default();
+    let mut next = (last > 0).then(Vec::new);
+    while let Some(from) = next {
+        let mut run = Vec::new();
+        next = visit_keys(shared, &from, |entry| {
+            run.extend(
+                entry.live_at(revision).filter(|put| put.revision.main <= last).map(|put| (put.revision, false)),
+            );
+        });
+        puts.add(run);
     }
+    puts
+}
+
+/// Whether any key satisfies the predicate. No key is visited twice. The index lock is released regularly.
+pub(crate) fn any_key(shared: &SharedStore, predicate: impl Fn(&KeyEntry) -> bool) -> bool {
+    let mut is_found = false;
+    let mut next = Some(Vec::new());
+    while let Some(from) = next.filter(|_| !is_found) {
+        next = visit_keys(shared, &from, |entry| is_found |= predicate(entry));
+    }
+    is_found
+}
+
+/// Visits the next keys from `from` on. Returns the key to continue with, or `None` at the end of the index.
+fn visit_keys(shared: &SharedStore, from: &[u8], visit: impl FnMut(&KeyEntry)) -> Option<Vec<u8>> {
+    let index = shared.index.read();
+    let mut entries = index.range(&Interval { from, ..ALL_KEYS });
+    entries.by_ref().take(HASH_STEP_RECORDS).for_each(visit);
+    entries.next().map(|entry| entry.key().to_vec())
 }
 
 fn check_wanted(is_wanted: &dyn Fn() -> bool) -> Result<(), BackendError> {
@@ -207,7 +210,7 @@ pub(crate) fn hash_kv(
     // As in etcd, 0 means the current revision, and a negative revision hashes no record.
     let upto = if revision == 0 { current } else { revision };
     let anything_kept = compact_revision > 0 && any_key(shared, |entry| entry.live_at(upto).is_some());
-    let mut hasher = KeyHasher::new(compact_revision, upto, anything_kept);
+    let mut hasher = KeyHasher::new(shared, compact_revision, upto, anything_kept);
     let mut position = (upto > 0).then(|| Revision::new(1, 0));
     while let Some(from) = position {
         check_wanted(is_wanted)?;
@@ -306,12 +309,7 @@ fn count_empty_records(shared: &SharedStore, last: i64) -> u64 {
 /// Passes all revisions of the next keys from `from` on to `visit`. Returns the key to continue with, or `None` at the
 /// end of the index.
 pub(crate) fn visit_revisions(shared: &SharedStore, from: &[u8], visit: &mut dyn FnMut(Revision)) -> Option<Vec<u8>> {
-    let index = shared.index.read();
-    let mut entries = index.range(&Interval { from, ..ALL_KEYS });
-    for entry in entries.by_ref().take(HASH_STEP_RECORDS) {
-        entry.newest_first().for_each(|stamp| visit(stamp.revision));
-    }
-    entries.next().map(|entry| entry.key().to_vec())
+    visit_keys(shared, from, |entry| entry.newest_first().for_each(|stamp| visit(stamp.revision)))
 }
 
 fn hash_small_bucket(shared: &SharedStore, bucket: Bucket, mut crc: u32) -> Result<u32, BackendError> {

@@ -64,6 +64,15 @@ impl SortedRevisions {
         }
     }
 
+    /// Removes all revisions up to `wanted`, and returns whether that was one of them.
+    pub(super) fn take_through(&mut self, wanted: Revision) -> bool {
+        let mut last = None;
+        while self.runs.peek().is_some_and(|Reverse(run)| run.next.0 <= wanted) {
+            last = self.take();
+        }
+        last.is_some_and(|(revision, _)| revision == wanted)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }
@@ -84,5 +93,15 @@ mod tests {
             (1..=9).map(|main| (Revision::new(main << 20, main << 28), main % 3 == 1)).collect();
         assert_eq!(taken, expected);
         assert!(sorted.is_empty());
+    }
+
+    #[test]
+    fn a_revision_is_found_although_earlier_ones_were_never_asked_for() {
+        let mut sorted = SortedRevisions::default();
+        for run in [[6, 2], [3, 7]] {
+            sorted.add(run.map(|main| (Revision::new(main, 0), false)).to_vec());
+        }
+        let found = [1, 3, 4, 6, 8].map(|main| sorted.take_through(Revision::new(main, 0)));
+        assert_eq!(found, [false, true, false, true, false]);
     }
 }
