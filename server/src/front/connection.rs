@@ -61,6 +61,9 @@ const HTTP1: &[u8] = b"http/1.1";
 const HTTP2: &[u8] = b"h2";
 
 /// Serves one connection until it closes.
+///
+/// A task keeps the size of its largest state, so the handshakes and HTTP/1.1 are boxed: an idle connection should not
+/// pay for them.
 pub async fn serve(
     dispatcher: Rc<Dispatcher>,
     config: Rc<ConnectionConfig>,
@@ -102,7 +105,7 @@ pub async fn serve(
     };
     let (stream, is_http2) = match (&port.tls, preface) {
         (Some(tls), Protocol::Tls) => {
-            let accepted = tls.accept_preferring(stream, refuses_http2.then_some(HTTP1)).await;
+            let accepted = Box::pin(tls.accept_preferring(stream, refuses_http2.then_some(HTTP1))).await;
             let Some(Accepted { stream, protocol, certificate }) = accepted else { return };
             info.has_certificate = certificate.is_some();
             let name = certificate.filter(|_| tls.names_users()).map(|certificate| certificate.common_name);
@@ -123,21 +126,25 @@ pub async fn serve(
     if is_http2 {
         serve_http2(http, stream, outlasts_outage).await;
     } else if !matches!(serves, PortContent::Calls | PortContent::Diagnosis) {
-        http1::serve(http, stream).await;
+        Box::pin(http1::serve(http, stream)).await;
     }
 }
 
-async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
-    let HttpContext { dispatcher, config, info, .. } = &http;
+async fn shake_hands(
+    http: &HttpContext,
+    stream: Stream,
+) -> Option<(Box<Connection<GatheringSocket, Payload>>, Flusher)> {
+    let HttpContext { config, info, account, .. } = http;
     // etcd serves a TLS port that has pages with Go's HTTP server, which allows any number of pings.
     let limits_pings = !info.is_secure || info.serves == PortContent::Calls;
     let (socket, flusher) = gather(ClientSocket::new(stream, limits_pings.then_some(config.keepalive.gap_min)));
     let handshake = bursts::server_builder()
-        .initial_window_size(http.account.stream_window)
-        .max_send_buffer_size(SEND_BUFFER_BYTES_MAX.min(http.account.stream_window as usize))
+        .initial_window_size(account.stream_window)
+        .max_send_buffer_size(SEND_BUFFER_BYTES_MAX.min(account.stream_window as usize))
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(config.concurrent_streams_max.min(CONNECTION_STREAMS_MAX))
         .handshake::<_, Payload>(socket);
+
     let mut handshake = pin!(tokio::time::timeout(config.limits.preface_time, handshake));
     let connection = poll_fn(|context| {
         let polled = handshake.as_mut().poll(context);
@@ -147,8 +154,13 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
             _ => polled.map(|result| result.ok().and_then(Result::ok)),
         }
     })
-    .await;
-    let Some(mut connection) = connection else { return };
+    .await?;
+    Some((Box::new(connection), flusher))
+}
+
+async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
+    let HttpContext { dispatcher, config, .. } = &http;
+    let Some((mut connection, flusher)) = Box::pin(shake_hands(&http, stream)).await else { return };
     let mut keepalive = Pinger::new(connection.ping_pong(), &config.keepalive);
     let mut shutdown_signal = dispatcher.context.core.lifecycle.watch_leaving();
     let mut shutdown = pin!(async move {

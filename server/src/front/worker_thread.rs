@@ -94,13 +94,13 @@ async fn run(
             let is_brief = port.serves == PortContent::Diagnosis;
             let client = kvorum_net::listener::remote_address(&stream).ok();
             let account = accounts.open(client);
-            let serving =
-                connection::serve(Rc::clone(&dispatcher), Rc::clone(&config), Rc::clone(&account), stream, port);
+            let dispatcher = Rc::clone(&dispatcher);
+            let config = Rc::clone(&config);
             let core = Arc::clone(&core);
             connections.spawn_local(async move {
                 let _open = core.records.activity.open_connection(client.map(|client| client.ip()));
                 tokio::select! {
-                    () = serving => {}
+                    () = connection::serve(dispatcher, config, Rc::clone(&account), stream, port) => {}
                     held_bytes = account.until_stalled() => warn_of_stall(client, held_bytes),
                     () = async { tokio::time::sleep(DIAGNOSIS_CONNECTION_TIME_MAX).await }, if is_brief => {}
                 }

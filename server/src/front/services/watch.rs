@@ -124,28 +124,27 @@ impl Watch {
         let Some(stream) = respond.stream_of(self.context.core.history_name()) else { return };
         let (outbox, receiver) = self.hub.outbox(call.client);
         let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
-        let requests = Requests {
+        // Each future that passes the requests on would keep room for a copy.
+        let requests = Box::new(Requests {
             messages,
             context: Rc::clone(&self.context),
             credentials: call.credentials.clone(),
             caller_identity: Rc::clone(&caller_identity),
             unidentified: None,
             requests_left: Rc::clone(&streams.requests_left),
-        };
+        });
         let gate = self.gate(Rc::clone(&caller_identity));
         let watch = Rc::clone(self);
         let retries = Rc::clone(&streams.retries);
-        let service = async move {
-            let core = &watch.context.core;
-            match refusal_while_left_behind(core).await {
-                Some(status) => StreamEnd::Interrupted(status),
-                None => serve_stream(Rc::clone(&watch.hub), requests, outbox, gate, retries, left_behind(core)).await,
-            }
-        };
         let (ended, end) = oneshot::channel();
         streams.reading.push(Box::pin(async move {
+            let core = &watch.context.core;
+            let end = match refusal_while_left_behind(core).await {
+                Some(status) => StreamEnd::Interrupted(status),
+                None => serve_stream(Rc::clone(&watch.hub), requests, outbox, gate, retries, left_behind(core)).await,
+            };
             // The task that sends the responses may have ended already.
-            drop(ended.send(service.await));
+            drop(ended.send(end));
         }));
         self.context.replies.count_stream(&call, None, &Load::ONE_CALL);
         tokio::task::spawn_local(Rc::clone(self).respond_from(call, caller_identity, stream, receiver, end));
