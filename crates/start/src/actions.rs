@@ -21,7 +21,8 @@ pub enum Action {
     /// Make the plan for a first start from the flags, and then ask the archive whether it has data. The answer is
     /// [`Event::Planned`].
     Plan,
-    /// The answer is [`Event::Heard`].
+    /// The answer is [`Event::Heard`], or [`Event::Done`] as soon as an [awaited volume](crate::Start::awaits_volume)
+    /// is mounted.
     Ask(Questions),
     /// Post a raft message to a member. The answer is [`Event::Sent`].
     Send(Box<Letter>),

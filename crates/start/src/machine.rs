@@ -139,6 +139,7 @@ impl Start {
                 self.record_answers(now, questions, *heard);
                 self.look_at_disk(now)
             }
+            (Event::Done, Action::Ask(_)) => self.look_at_disk(now),
             (Event::Sent(delivery), _) => self.after_letter(delivery),
             (_, Action::Change(change)) => self.after_change(now, &change),
             _ => self.decide(now),
@@ -167,6 +168,12 @@ impl Start {
     /// For how long the peer port has recorded callers that the machine has considered.
     pub fn listened(&self) -> Duration {
         self.attempt.listened
+    }
+
+    /// Whether another data directory would make the answers to the present questions needless. Without a quorum they
+    /// take seconds, and the quorum may lack only this member. A repair that has begun needs them in any case.
+    pub fn awaits_volume(&self) -> bool {
+        self.contents == Contents::Empty && self.pending().is_none()
     }
 
     /// What the peer port must tell other members until the next action.

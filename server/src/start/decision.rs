@@ -154,9 +154,10 @@ impl<'a> Host<'a> {
             let event = match action {
                 Action::Read { with_contents } => self.read(start, with_contents)?,
                 Action::Plan => Event::Planned(self.planner.plan(self.config, self.network).await?),
-                Action::Ask(questions) => {
-                    Event::Heard(inquiry::ask(self.network.dialer, port, &questions).await.into())
-                }
+                Action::Ask(questions) => tokio::select! {
+                    heard = inquiry::ask(self.network.dialer, port, &questions) => Event::Heard(heard.into()),
+                    () = self.until_other_data_directory(), if start.awaits_volume() => Event::Done,
+                },
                 Action::Send(letter) => Event::Sent(inquiry::send(self.network.dialer, &letter).await),
                 Action::Change(change) => self.change(start, &change)?,
                 Action::Wait { pause, reason } => {
@@ -195,6 +196,12 @@ impl<'a> Host<'a> {
             };
         }
         Ok(())
+    }
+
+    async fn until_other_data_directory(&self) {
+        while self.holds_data_directory() {
+            tokio::time::sleep(self.config.cluster.heartbeat_interval).await;
+        }
     }
 
     /// Whether the lock is that of the data directory, or neither exists.

@@ -113,7 +113,8 @@ impl Start {
             Step::Wait(obstacle) => {
                 // The peers of a new member may only have been down, and may have no quorum until it joins.
                 self.attempt.lacks_plan &= heard.survey.0.is_empty();
-                self.wait(has_found_members.then(|| format!("the repair waits: {obstacle}")))
+                let state = if self.contents == Contents::Empty { " on an empty data directory" } else { "" };
+                self.wait(has_found_members.then(|| format!("the repair waits{state}: {obstacle}")))
             }
         }
     }

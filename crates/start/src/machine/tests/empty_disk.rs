@@ -130,6 +130,14 @@ fn a_volume_that_is_mounted_while_the_repair_waits_is_used() {
 }
 
 #[test]
+fn a_late_volume_does_not_wait_for_the_answers_of_a_cluster_without_a_quorum() {
+    let asking_time = Duration::from_secs(3);
+    let mut scene = Scene { has_met_cluster: true, asking_time, ..beside(&[2]).with_auto_repair() };
+    scene.disk.push((10_000, Contents::Sound(data())));
+    assert_eq!(scene.outcome(), Some((Action::Run(Permit::Restart), 10_000)));
+}
+
+#[test]
 fn a_founder_looks_at_its_disk_again_just_before_it_founds() {
     let mut scene = Scene { asking_time: Duration::from_millis(1), ..beside(&[]) };
     scene.disk.push((1, Contents::Sound(data())));

@@ -172,8 +172,11 @@ impl Scene {
                 }
                 Action::Plan => Event::Planned(self.plan.clone().map(|plan| (plan, None))),
                 Action::Ask(questions) => {
-                    *now += self.asking_time;
-                    Event::Heard(Box::new(self.answer(*now, questions)))
+                    let mut mounts = self.disk.iter().map(|(from, _)| MemberTime::START + Duration::from_millis(*from));
+                    let answered = *now + self.asking_time;
+                    let mounted = mounts.find(|at| *now < *at && *at < answered && start.awaits_volume());
+                    *now = mounted.unwrap_or(answered);
+                    mounted.map_or_else(|| Event::Heard(Box::new(self.answer(*now, questions))), |_| Event::Done)
                 }
                 Action::Wait { pause, .. } => {
                     *now += *pause;
