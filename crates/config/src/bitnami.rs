@@ -1,6 +1,7 @@
 //! Lets Kvorum's container image take the settings of Bitnami's etcd image, whose scripts read further variables and
 //! have other defaults. They apply only inside the image, and only with one of the variables that Bitnami's requires.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -26,37 +27,65 @@ const CONFIG_FILE: &str = "opt/bitnami/etcd/conf/etcd.yaml";
 pub(super) enum BitnamiError {
     #[error("set {PASSWORD}, or {ALLOW_NONE}=yes to let everybody read and write")]
     NoPassword,
+    #[error(
+        "authentication cannot be enabled: check that root's password has 1 to 72 bytes, that its file is readable, \
+         and that the configuration file does not turn `require-auth` off"
+    )]
+    UnusedPassword,
     #[error("ETCD_START_FROM_SNAPSHOT is not supported: first run `etcdutl snapshot restore FILE --data-dir {0}`")]
     Snapshot(String),
 }
 
-/// Replaces Bitnami's variables and defaults by the variables of flags. Returns root's password, which no flag takes.
+/// What Bitnami's variables ask for that no variable of a flag can express.
+#[derive(Default)]
+pub(super) struct Protection {
+    pub root_password: Option<Password>,
+    /// A password or its file is given, so the member must not serve without authentication.
+    pub is_required: bool,
+}
+
+/// Replaces Bitnami's variables and defaults by the variables of flags.
 pub(super) fn translate(
     command_line: &Values,
     environment: &mut Vec<(String, String)>,
-) -> Result<Option<Password>, BitnamiError> {
-    let is_meant = environment.iter().any(|(name, _)| [ALLOW_NONE, PASSWORD, PASSWORD_FILE].contains(&name.as_str()));
+) -> Result<Protection, BitnamiError> {
     let mut settings = Settings { command_line, environment };
-    let Some(root) = settings.variable(IMAGE_ROOT).filter(|_| is_meant).map(PathBuf::from) else { return Ok(None) };
+    let is_meant = [ALLOW_NONE, PASSWORD, PASSWORD_FILE].iter().any(|name| settings.variable(name).is_some());
+    let Some(root) = settings.variable(IMAGE_ROOT).filter(|_| is_meant).map(PathBuf::from) else {
+        return Ok(Protection::default());
+    };
 
+    let is_flag = |name: &String| command_line.arguments.iter().any(|given| variable_of(given.flag.name) == *name);
     for (name, value) in settings.environment.clone() {
-        if let Some(rest) = name.strip_prefix("ETCD_CFG_").filter(|_| !value.is_empty()) {
+        let translated = name.strip_prefix("ETCD_CFG_").map(|rest| format!("ETCD_{rest}"));
+        if let Some(translated) = translated.filter(|translated| !value.is_empty() && !is_flag(translated)) {
             settings.take(&name);
-            settings.set(format!("ETCD_{rest}"), &value);
+            settings.set(translated, &value);
         }
     }
     if root.join(CONFIG_FILE).is_file() {
         settings.set_default(&flags::CONFIG_FILE, &root.join(CONFIG_FILE).to_string_lossy());
     }
 
-    if !settings.has(&flags::CONFIG_FILE) {
-        settings.set_default(&flags::LISTEN_CLIENT_URLS, "http://0.0.0.0:2379");
-        settings.set_default(&flags::ADVERTISE_CLIENT_URLS, "http://127.0.0.1:2379");
-        if !command_line.is_given(&flags::DATA_DIR) {
-            settings.choose_data_dir(&root)?;
-        }
+    // Bitnami's image insists on a decision only if the container has no command of its own.
+    let protection = settings.take_password();
+    let has_decided = settings.has(&flags::REQUIRE_AUTH) || settings.is_yes(ALLOW_NONE);
+    if !has_decided && command_line.arguments.is_empty() && !is_started_as_etcd() {
+        return Err(BitnamiError::NoPassword);
     }
-    settings.require_password()
+    if settings.has(&flags::CONFIG_FILE) {
+        return Ok(protection);
+    }
+
+    if has_decided {
+        settings.set_default(&flags::LISTEN_CLIENT_URLS, "http://0.0.0.0:2379");
+    }
+    settings.set_default(&flags::ADVERTISE_CLIENT_URLS, "http://127.0.0.1:2379");
+    let data_dir = settings.choose_data_dir(&root);
+    if settings.is_yes("ETCD_START_FROM_SNAPSHOT") && Contents::of(data_dir.as_ref()) == Contents::Nothing {
+        return Err(BitnamiError::Snapshot(data_dir));
+    }
+    Ok(protection)
 }
 
 struct Settings<'a> {
@@ -66,41 +95,38 @@ struct Settings<'a> {
 
 impl Settings<'_> {
     /// Chooses between Bitnami's folder, which that image uses in spite of `ETCD_DATA_DIR`, and the one that Kvorum
-    /// uses without Bitnami's settings. Data in either must not be left behind, and new data belong on a volume.
-    fn choose_data_dir(&mut self, root: &Path) -> Result<(), BitnamiError> {
+    /// uses without Bitnami's settings. Data in either must not be left behind, and new data belong on a volume. The
+    /// start fails if that volume is not writable.
+    fn choose_data_dir(&mut self, root: &Path) -> String {
+        if self.command_line.is_given(&flags::DATA_DIR) {
+            return self.command_line.get(&flags::DATA_DIR);
+        }
         let bitnami = root.join(DATA_DIR).to_string_lossy().into_owned();
         let name = self.variable(&variable_of(flags::NAME.name)).unwrap_or_else(|| self.command_line.get(&flags::NAME));
-        let (preferred, other) = match self.variable(&variable_of(flags::DATA_DIR.name)) {
-            Some(given) => (given, bitnami),
-            None => (bitnami, format!("{name}.etcd")),
-        };
+        let given = self.variable(&variable_of(flags::DATA_DIR.name));
+        let own = given.clone().unwrap_or_else(|| format!("{name}.etcd"));
 
         let device = |path: &Path| nearest_existing(path).metadata().ok().map(|found| found.dev());
-        let rank = |path: &Path| (may_have_member(path), check_writable(path).is_ok(), device(path) != device(root));
-        let chosen = if rank(other.as_ref()) > rank(preferred.as_ref()) { other } else { preferred };
-        if self.is_yes("ETCD_START_FROM_SNAPSHOT") && !may_have_member(chosen.as_ref()) {
-            return Err(BitnamiError::Snapshot(chosen));
-        }
+        let rank = |path: &Path| (Contents::of(path), device(path) != device(root), check_writable(path).is_ok());
+        // A member in Kvorum's folder is newer than one that Bitnami's image has left.
+        let is_own = Contents::of(own.as_ref()) == Contents::Member
+            || (rank(own.as_ref()), given.is_some()) > (rank(bitnami.as_ref()), false);
+        let chosen = if is_own { own } else { bitnami };
         self.set(variable_of(flags::DATA_DIR.name), &chosen);
-        Ok(())
+        chosen
     }
 
-    fn require_password(&mut self) -> Result<Option<Password>, BitnamiError> {
-        let password = self.take(PASSWORD);
+    fn take_password(&mut self) -> Protection {
+        let root_password = self.take(PASSWORD).map(Password);
         let file = self.take(PASSWORD_FILE);
-        if password.is_some() || file.is_some() {
+        let is_required = (root_password.is_some() || file.is_some()) && !self.has(&flags::REQUIRE_AUTH);
+        if is_required {
             self.set_default(&flags::REQUIRE_AUTH, "true");
         }
         if let Some(file) = file {
             self.set_default(&flags::ROOT_PASSWORD_FILE, &file);
         }
-
-        // Bitnami's image insists on a decision only if the container has no command of its own.
-        let has_command = !self.command_line.arguments.is_empty() || is_started_as_etcd();
-        if !(self.has(&flags::REQUIRE_AUTH) || self.is_yes(ALLOW_NONE) || has_command) {
-            return Err(BitnamiError::NoPassword);
-        }
-        Ok(password.map(Password))
+        Protection { root_password, is_required }
     }
 
     fn variable(&self, name: &str) -> Option<String> {
@@ -133,7 +159,20 @@ impl Settings<'_> {
     }
 }
 
-/// A folder that this user may not read counts too, so that the start fails instead of serving an empty store.
-fn may_have_member(data_dir: &Path) -> bool {
-    data_dir.is_dir() && data_dir.join("member").try_exists().unwrap_or(true)
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Contents {
+    Nothing,
+    /// A start fails on such a folder, instead of serving an empty store from another one.
+    Unreadable,
+    Member,
+}
+
+impl Contents {
+    fn of(data_dir: &Path) -> Self {
+        match data_dir.join("member").metadata().map_err(|error| error.kind()) {
+            Ok(_) => Self::Member,
+            Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => Self::Nothing,
+            Err(_) => Self::Unreadable,
+        }
+    }
 }

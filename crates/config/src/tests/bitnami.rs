@@ -10,7 +10,11 @@ const OPEN: &str = "ALLOW_NONE_AUTHENTICATION=yes";
 fn in_image(root: &Path, line: &str, variables: &str) -> Result<Config, String> {
     let mut environment: Vec<_> = variables.split(' ').filter_map(|variable| variable.split_once('=')).collect();
     environment.push(("_KVORUM_IMAGE_ROOT", root.to_str().expect("the path is text")));
-    match parse(&words(line), &pairs(&environment)) {
+    let start_check = |config: &Config| match &config.auth.root_password_file {
+        Some(file) if file.ends_with("missing") => Err("the server cannot read it".to_owned()),
+        _ => Ok(()),
+    };
+    match parse_with_mistake(&words(line), &pairs(&environment), start_check) {
         Ok(Command::Serve { config, notices }) => {
             assert!(!format!("{config:?} {notices:?}").contains("planted"), "{config:?} {notices:?}");
             Ok(*config)
@@ -24,6 +28,7 @@ fn the_defaults_apply_only_in_the_image_and_with_its_variables() {
     let folder = tempfile::tempdir().expect("a folder");
     let root = folder.path();
     assert_eq!(in_image(root, "", ""), Ok(Config::default()));
+    assert_eq!(in_image(root, "", "ETCD_ROOT_PASSWORD="), Ok(Config::default()));
     assert_eq!(in_image(Path::new(""), "", OPEN), Ok(Config::default()));
 
     let open = in_image(root, "", OPEN).expect("it is valid");
@@ -35,13 +40,19 @@ fn the_defaults_apply_only_in_the_image_and_with_its_variables() {
     let own = in_image(root, line, &format!("{OPEN} ETCD_CFG_NAME=a")).expect("it is valid");
     assert_eq!(urls::join(&own.listen.listen_client_urls), "http://127.0.0.1:1");
     assert_eq!((&*own.files.data_dir, &*own.name), (Path::new("own"), "a"));
+
+    let undecided = in_image(root, "--name=b", "ALLOW_NONE_AUTHENTICATION=no ETCD_CFG_NAME=a").expect("it is valid");
+    assert_eq!(
+        (undecided.listen.listen_client_urls, &*undecided.name),
+        (Config::default().listen.listen_client_urls, "b")
+    );
 }
 
 #[test]
 fn a_password_or_the_consent_to_have_none_is_required() {
     let folder = tempfile::tempdir().expect("a folder");
     let auth = |variables: &str| in_image(folder.path(), "", variables).map(|config| config.auth);
-    for variables in ["ETCD_ROOT_PASSWORD=", "ALLOW_NONE_AUTHENTICATION=no"] {
+    for variables in ["ALLOW_NONE_AUTHENTICATION=no ETCD_ROOT_PASSWORD=", "ALLOW_NONE_AUTHENTICATION=no"] {
         assert!(auth(variables).is_err_and(|error| error.contains("set ETCD_ROOT_PASSWORD")), "{variables}");
     }
     let of_file = auth("ETCD_ROOT_PASSWORD_FILE=/run/root").expect("it is valid");
@@ -54,6 +65,7 @@ fn a_password_or_the_consent_to_have_none_is_required() {
     let conf = folder.path().join("opt/bitnami/etcd/conf");
     fs::create_dir_all(&conf).and_then(|()| fs::write(conf.join("etcd.yaml"), "bcrypt-cost: 5")).expect("a file");
     assert_eq!(auth(&both), Ok(AuthConfig { bcrypt_cost: 5, ..plain }));
+    assert!(auth("ETCD_ROOT_PASSWORD_FILE=/missing").is_err_and(|error| error.contains("cannot be enabled")));
 }
 
 #[test]
@@ -67,8 +79,24 @@ fn no_data_are_left_behind() {
     assert_eq!(chosen("").as_ref(), Ok(&given));
     assert!(chosen("ETCD_START_FROM_SNAPSHOT=yes").is_err_and(|error| error.contains("snapshot restore")));
 
+    let beside_flag = in_image(folder.path(), "--data-dir=own", &format!("{OPEN} ETCD_START_FROM_SNAPSHOT=yes"));
+    assert!(beside_flag.is_err_and(|error| error.contains("snapshot restore")));
+
+    // Not even root can look into a circle of links.
+    let volume = folder.path().join("bitnami");
+    std::os::unix::fs::symlink("bitnami", &volume).expect("the folder is writable");
+    assert_eq!(chosen("").as_ref(), Ok(&bitnami));
+    fs::remove_file(volume).expect("the link exists");
+
     for with_data in [&bitnami, &given] {
         fs::create_dir_all(with_data.join("member")).expect("the folder is writable");
         assert_eq!(chosen("ETCD_START_FROM_SNAPSHOT=yes").as_ref(), Ok(with_data));
     }
+}
+
+#[test]
+fn a_volume_that_cannot_be_written_is_not_replaced_by_a_folder_of_the_container() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let config = in_image(folder.path(), "", &format!("{OPEN} ETCD_DATA_DIR=/dev/null/data")).expect("it is valid");
+    assert_eq!(config.files.data_dir, Path::new("/dev/null/data"));
 }
