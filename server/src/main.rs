@@ -11,6 +11,7 @@ mod systemd;
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvorum_base::ids::to_hex;
@@ -281,7 +282,10 @@ fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests) -
         }
         Err(reason) => {
             log::emit(Level::Fatal, "the member stopped", &[("error", Value::Text(reason.clone()))]);
-            last_error::tell(config, &others, &reason);
+            match lifecycle.has_other_history.load(Ordering::Acquire) {
+                true => last_error::tell_other_history(config, &others, &reason),
+                false => last_error::tell(config, &others, &reason),
+            }
             ExitCode::FAILURE
         }
     };

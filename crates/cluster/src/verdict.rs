@@ -136,6 +136,17 @@ pub enum Objection {
 }
 
 impl Verdict {
+    /// Whether the member and its cluster have gone separate ways, so that each may have writes that the other lacks.
+    pub fn shows_other_history(&self) -> bool {
+        use Objection::{CalledByFormerCluster, FormerCluster, LeaderLacksEntry, OtherHistory};
+        matches!(
+            self,
+            Self::StayOut(
+                LeaderLacksEntry { .. } | OtherHistory { .. } | FormerCluster { .. } | CalledByFormerCluster(_)
+            )
+        )
+    }
+
     /// Whether the verdict must be saved, because a restart on the same disk could serve wrong data before the evidence
     /// arrives again. The member then leaves a note on disk that makes later starts fail.
     pub fn must_outlast_restart(&self) -> bool {

@@ -32,16 +32,22 @@ pub fn configured_others(config: &Config) -> Vec<Url> {
 
 /// Sends the error with which a member has stopped to the members at the peer URLs `others`.
 pub fn tell(config: &Config, others: &[Url], error: &str) {
-    send(config, others, error, false);
+    send(config, others, error, LastError::default());
+}
+
+/// Like [`tell`], for a member whose data are of another history than its cluster's.
+pub fn tell_other_history(config: &Config, others: &[Url], error: &str) {
+    send(config, others, error, LastError { has_other_history: true, ..LastError::default() });
 }
 
 pub fn tell_failed_start(config: &Config, error: &StartError) {
-    send(config, &configured_others(config), &error.to_string(), error.is_repairable());
+    let kind = LastError { has_lost_data: error.is_repairable(), ..LastError::default() };
+    send(config, &configured_others(config), &error.to_string(), kind);
 }
 
 /// A member that failed to start may not know its member id and cluster id, so it looks both up in each recipient's
 /// member list.
-fn send(config: &Config, others: &[Url], error: &str, has_lost_data: bool) {
+fn send(config: &Config, others: &[Url], error: &str, kind: LastError) {
     let Some(dialer) = (!others.is_empty()).then(|| ports::dialer_without_files(config)).flatten() else { return };
     let own_urls: Vec<String> = config.listen.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
 
@@ -53,7 +59,7 @@ fn send(config: &Config, others: &[Url], error: &str, has_lost_data: bool) {
         let own = by_url.or_else(|| named(&config.name)).or_else(|| named(""))?;
 
         let error = error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect();
-        let request = LastError { member_id: own.id.0, error, age_milliseconds: 0, has_lost_data };
+        let request = LastError { member_id: own.id.0, error, ..kind };
         questions::diagnostics::<()>(&dialer, url, list.cluster_id, ("LastError", &request), REQUEST_TIME_MAX)
             .await
             .ok()

@@ -1090,6 +1090,9 @@ pub struct LastError {
     /// The member did not start, because its data are missing or damaged.
     #[prost(bool, tag = "4")]
     pub has_lost_data: bool,
+    /// The member stopped because its data are of another history than the others'. They may hold the only copy of writes.
+    #[prost(bool, tag = "5")]
+    pub has_other_history: bool,
 }
 /// Calls with the same error.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

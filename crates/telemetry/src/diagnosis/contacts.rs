@@ -318,7 +318,20 @@ fn never_started(member: &Member, effect: &str) -> Finding {
 /// The error is the member's own, and may name a remedy whose precondition only that member can establish. The remedy
 /// in an error about lost data needs a leader, so without one that error is not quoted.
 fn failed_member(cluster: &Cluster, member: &Member) -> Option<Finding> {
-    let LastError { error, age_milliseconds, has_lost_data, .. } = cluster.last_error(member)?;
+    let LastError { error, age_milliseconds, has_lost_data, has_other_history, .. } = cluster.last_error(member)?;
+    if *has_other_history {
+        let summary = format!(
+            "{} ended {} ago, because it has data of another history than the cluster's. The cluster may lack \
+             acknowledged writes that only this member has.",
+            member.name,
+            lasted(*age_milliseconds)
+        );
+        return Some(Finding::critical(Cause::FailedMember, member.subject(), summary).with_cost(1).with_advice(
+            "Copy its data directory before you change anything. Then choose between its data and the cluster's: the \
+             last line of its log has the steps for both.",
+        ));
+    }
+
     let reason = if *has_lost_data && cluster.leader().is_none() {
         "because its data are missing or damaged".to_owned()
     } else {

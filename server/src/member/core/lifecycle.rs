@@ -33,6 +33,8 @@ pub struct Lifecycle {
     /// Mirrors `stopping`, for async tasks that wait for the stop.
     stopped: watch::Sender<bool>,
     failure: OnceLock<String>,
+    /// Whether the failure is that the member's data are of another history than its cluster's.
+    pub has_other_history: AtomicBool,
 }
 
 impl Lifecycle {

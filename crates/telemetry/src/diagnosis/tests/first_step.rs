@@ -34,7 +34,7 @@ fn assert_short(finding: &Finding) {
 fn a_majority_without_data_gets_the_recovery_once_whether_it_waits_or_has_ended() {
     let waiting = outage(3, &[FailureKind::NoData; 2], "empty");
     let mut ended = outage(3, &[FailureKind::Refused; 2], "refused");
-    let error = |member_id| LastError { member_id, error: NESTED.into(), has_lost_data: true, age_milliseconds: 0 };
+    let error = |member_id| LastError { member_id, error: NESTED.into(), has_lost_data: true, ..Default::default() };
     ended[0].last_errors = vec![error(2), error(3)];
 
     let starting = [2, 3].map(|id| endpoint(id, FailureKind::Starting, NESTED));

@@ -283,11 +283,23 @@ fn the_last_error_of_a_member_counts_until_it_was_connected_again() {
         let mut reports = cluster(&[1, 1, 1], &[(1, 3), (2, 3)]);
         silence(&mut reports, &[3], REFUSED);
         reports[1].last_errors =
-            vec![LastError { member_id: 3, error: "no space left".to_owned(), age_milliseconds, has_lost_data: false }];
+            vec![LastError { member_id: 3, error: "no space left".to_owned(), age_milliseconds, ..Default::default() }];
         found(reports)
     };
     expect(&told(5_000)[..1], "failed-member", &["m3 ended 5.0 s ago with this error: no space left."]);
     expect(&told(60_000), "unreachable-member", &["m3"]);
+}
+
+#[test]
+fn a_member_that_has_ended_with_another_history_is_critical_and_its_advice_is_not_copied() {
+    let mut reports = cluster(&[1, 1, 1], &[(1, 3), (2, 3)]);
+    silence(&mut reports, &[3], REFUSED);
+    let error = "use --force-new-cluster".to_owned();
+    reports[1].last_errors = vec![LastError { member_id: 3, error, has_other_history: true, ..Default::default() }];
+
+    let found = found(reports);
+    expect(&found[..1], "failed-member", &["another history", "Copy its data directory"]);
+    assert!(found[0].severity() == Severity::Critical && !format!("{found:?}").contains("--force"), "{found:?}");
 }
 
 #[test]
