@@ -142,11 +142,16 @@ impl<'a> Prober<'a> {
     }
 
     /// The members whose silence may only mean that no way leads from here to their client URLs. A member must answer
-    /// by itself if it has done so before, or if one of `--endpoints` is its own.
+    /// by itself if it has done so before, if one of `--endpoints` is its own, or if the advertised URLs lead to
+    /// further members.
     fn out_of_reach(&self, roster: &Roster) -> Vec<MemberId> {
+        let is_given = |seen: &&Seen| self.settings.endpoints.contains(&seen.endpoint);
+        let at_endpoints: Vec<MemberId> = roster.seen.iter().filter(is_given).filter_map(Seen::id).collect();
+        let reaches_further = roster.seen.iter().filter_map(Seen::id).any(|id| !at_endpoints.contains(&id));
+
         let is_expected = |member: &Member| {
             self.reached.contains(&MemberId(member.id))
-                || roster.silent_at(member).is_some_and(|seen| self.settings.endpoints.contains(&seen.endpoint))
+                || roster.silent_at(member).is_some_and(|seen| reaches_further || is_given(&seen))
         };
         let started = roster.members.iter().filter(|member| !member.name.is_empty());
         started.filter(|member| !is_expected(member)).map(|member| MemberId(member.id)).collect()
@@ -343,6 +348,11 @@ impl Roster {
     /// Whether nobody answers at an endpoint that no listed member advertises.
     pub fn has_unlisted_endpoint(&self) -> bool {
         self.seen.iter().any(|seen| seen.status.is_none() && !self.members.iter().any(|member| seen.is_at(member)))
+    }
+
+    /// The endpoints that have a connection, but whose calls fail, as a login does without a quorum.
+    pub fn failing_endpoints(&self) -> impl Iterator<Item = &str> {
+        self.seen.iter().filter(|seen| matches!(seen.trouble, Some(Trouble::Failed(_)))).map(|seen| &*seen.endpoint)
     }
 
     /// The failed attempt at a client URL of this member.

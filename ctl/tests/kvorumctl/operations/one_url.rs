@@ -1,7 +1,7 @@
 //! The `member` commands when all members advertise the same client URL, which leads only to the first, as under k0s.
 
-use kvorum_testkit::process::{Cluster, Program, initial_cluster};
-use kvorum_testkit::tools;
+use kvorum_testkit::process::{Cluster, Member, Program, initial_cluster};
+use kvorum_testkit::{ports, tools};
 
 use super::Site;
 
@@ -53,4 +53,18 @@ async fn a_dead_member_is_replaced_and_the_local_one_retires() {
 
     site.run("member retire m-1 m-2 --timeout=2m").check(0, &["Removed m-2", "Moved the leadership", "Removed m-1"]);
     site.cluster.client(2).put("key", "value").await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_member_whose_url_alone_leads_nowhere_is_not_ready() {
+    let program = Program::new("m", &tools::kvorum());
+    let nowhere = ports::free_url();
+    let misconfigure =
+        |members: &mut [Member]| members[2].set_flags(vec![format!("--advertise-client-urls={nowhere}")]);
+    let (cluster, ()) = Cluster::bootstrap_with(&[&program; 3], &[], misconfigure).await;
+    let site = Site { endpoints: cluster.members[0].url().to_owned(), ..Site::of(cluster) };
+
+    drop(site.spawn_until("member wait-ready m-3", "does not answer"));
+    drop(site.spawn_until("member wait-safe-to-stop m-2", &format!("m-3 at {nowhere} does not answer")));
 }
