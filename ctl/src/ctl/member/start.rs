@@ -20,9 +20,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use kvorum_api::LogIndex;
 use kvorum_base::golang::printable;
-use kvorum_client::MemberId;
+use kvorum_client::{Client, MemberId};
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::verdict::{self, Answer, Disk, Evidence, Flags, Loss, Verdict};
 use kvorum_disk::directory::MemberPaths;
@@ -42,6 +43,7 @@ use crate::ctl::child::ChildError;
 use crate::ctl::global::Settings;
 use crate::ctl::probe::Roster;
 use crate::ctl::session;
+use crate::ctl::why::asking;
 use config_file::ConfigFile;
 use peer_ports::PeerPorts;
 use restore::Restore;
@@ -209,9 +211,8 @@ async fn prepare<'a>(
     let mut added_at = None;
     let step = async |roster: &Roster| {
         let has_served = roster.members.iter().any(|member| !member.client_urls.is_empty());
-        let lost = at_urls(roster, &local.peer_urls).filter(|member| member.name == local.name);
-        if let Some(lost) = lost.filter(|_| has_served && local.may_wait_in_server() && !roster.has_quorum()) {
-            Ok(Start::Join(initial_cluster(local.name, MemberId(lost.id), &roster.members)))
+        if let Some(members) = cluster_without_quorum(settings, roster, local).await {
+            Ok(Start::Join(members))
         } else if local.founders.is_empty() || has_served {
             let start = make_place(settings, roster, local).await?;
             // The certificate with which to ask is known only from flags.
@@ -232,6 +233,25 @@ async fn prepare<'a>(
         start = waiting.until(step) => start,
         () = interrupted => Err(Failure::new(EXIT_INTERRUPTED, "interrupted before the member was started")),
     }
+}
+
+/// The `--initial-cluster` with which the server can wait by itself, if it has run in a cluster that has no quorum now.
+async fn cluster_without_quorum(settings: &Settings, roster: &Roster, local: &Local<'_>) -> Option<String> {
+    if roster.has_quorum() || !local.may_wait_in_server() {
+        return None;
+    }
+
+    // A login needs a quorum, but a member's report does not.
+    let report_at = async |endpoint| {
+        let client = Client::lazy(asking::config(settings, endpoint).ok()?).ok()?;
+        client.diagnostics().report().await.ok()?.reports.pop()
+    };
+    let reports = join_all(roster.failing_endpoints().filter(|_| roster.members.is_empty()).map(report_at)).await;
+    let members = reports.iter().flatten().next().map_or(&roster.members, |report| &report.members);
+
+    let own = members.iter().find(|member| normal_urls(&member.peer_urls) == normal_urls(&local.peer_urls))?;
+    let has_served = members.iter().any(|member| !member.client_urls.is_empty());
+    (has_served && own.name == local.name).then(|| initial_cluster(local.name, MemberId(own.id), members))
 }
 
 /// Holds while a healthy voter does not answer at its peer port, because a joining server exits if it is refused there.

@@ -111,6 +111,22 @@ async fn without_a_quorum_a_server_that_repairs_itself_does_the_waiting() {
     assert_eq!(site.cluster.client(2).get("key").await.as_deref(), Some("value"));
 }
 
+#[tokio::test]
+#[ignore = "long"]
+async fn the_server_does_the_waiting_also_if_no_login_is_possible() {
+    let mut site = Site::start(&Program::new("m", &tools::kvorum()), 2, &[]).await;
+    site.enable_authentication();
+    let start = start_line(&site, &site.cluster.members[1]);
+    let line = format!("{start} --user={} -- {} --auto-repair", site.user, tools::kvorum().display());
+
+    let empty = &mut site.cluster.members[1];
+    empty.kill();
+    std::fs::remove_dir_all(empty.folder().join("data")).expect("the member has data");
+    empty.set_program(&tools::kvorumctl(), &line.split(' ').collect::<Vec<_>>());
+    empty.launch().expect("the tool starts");
+    empty.until_logged("the repair waits on an empty data directory").await;
+}
+
 /// The member without data starts first, so `member start` finds no cluster, and leaves the decision to the server.
 #[test]
 #[ignore = "long"]
