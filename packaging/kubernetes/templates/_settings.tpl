@@ -7,10 +7,24 @@
 {{- ternary "KVORUM_" "ETCD_" (has $name (list "auto-repair" "auto-reclaim")) }}{{ upper $name | replace "-" "_" }}
 {{- end }}
 
+{{/* `extraEnv` as a list in JSON. An empty value sets nothing, so it must not remove one of the chart's flags. */}}
+{{- define "kvorum.extraEnv" -}}
+{{- $defaults := list }}
+{{- range include "kvorum.defaultFlags" . | fromYamlArray }}
+  {{- $defaults = append $defaults (include "kvorum.variableOf" .) }}
+{{- end }}
+{{- $kept := list }}
+{{- range .Values.extraEnv }}
+  {{- $isEmpty := and (empty .valueFrom) (or (kindIs "invalid" .value) (eq (toString .value) "")) }}
+  {{- if not (and $isEmpty (has (toString .name) $defaults)) }}{{ $kept = append $kept . }}{{ end }}
+{{- end }}
+{{- toJson $kept }}
+{{- end }}
+
 {{/* The values in `extraEnv` by their names, as JSON. A value from a secret or a ConfigMap is "unknown". */}}
 {{- define "kvorum.userVariables" -}}
 {{- $variables := dict }}
-{{- range .Values.extraEnv }}
+{{- range include "kvorum.extraEnv" . | fromJsonArray }}
   {{- $_ := set $variables (toString .name) (ternary (.value | default "" | toString) "unknown" (empty .valueFrom)) }}
 {{- end }}
 {{- toJson $variables }}

@@ -119,7 +119,7 @@ spec:
             {{- range $variable, $value := $variables }}
             - {name: {{ $variable }}, value: {{ quote $value }}}
             {{- end }}
-            {{- range .Values.extraEnv }}
+            {{- range include "kvorum.extraEnv" . | fromJsonArray }}
             {{- if not (hasKey $variables (toString .name)) }}
             - {{ toJson . }}
             {{- end }}

@@ -211,6 +211,9 @@ fn a_setting_of_the_user_replaces_that_of_the_chart() {
             assert_eq!(rendered.matches(variable).count(), 1, "{rendered}");
         }
 
+        let rendered = render("extraEnv[0].name=ETCD_PEER_CLIENT_CERT_AUTH,extraEnv[0].value=");
+        assert!(rendered.contains("--peer-client-cert-auth") && !rendered.contains("_CERT_AUTH"), "{rendered}");
+
         // The last source wins, and a variable beside its flag would end the server.
         let rendered = render("extraEnvFrom[0].secretRef.name=mark,extraFlags={--auto-compaction-retention=0}");
         let (before, after) = rendered.split_once("configMapRef: {name: db-defaults}").expect("it is a source");
