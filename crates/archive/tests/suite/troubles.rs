@@ -186,7 +186,7 @@ fn verify_fails_whenever_a_restore_does() {
     assert!(refused > 3, "{names:?}");
 }
 
-/// The figures of `docs/archive.md`: three members with the default settings, and a change in every second.
+/// The figures of `docs/buckets.md`: three members with the default settings, and a change in every second.
 #[test]
 #[ignore = "long"]
 fn requests_a_day_are_bounded() {
