@@ -33,7 +33,7 @@ export function chart(title, format, series, isStacked = true) {
     const point = points[pointed ?? points.length - 1];
     if (!point) return replace(legend);
     const sum = combine(point.values);
-    total.textContent = format(sum);
+    total.textContent = text(!isStacked && point.values.every((value) => value === null) ? null : sum);
     end.textContent = clock(point.time);
     mark.hidden = pointed === null;
     mark.style.left = `${(100 * (pointed ?? 0)) / Math.max(1, points.length - 1)}%`;
