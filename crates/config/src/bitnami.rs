@@ -36,11 +36,11 @@ pub(super) enum BitnamiError {
     Snapshot(String),
 }
 
-/// What Bitnami's variables ask for that no variable of a flag can express.
+/// The authentication that Bitnami's variables ask for.
 #[derive(Default)]
 pub(super) struct Protection {
     pub root_password: Option<Password>,
-    /// A password or its file is given, so the member must not serve without authentication.
+    /// Root's password has turned `--require-auth` on, so the start must fail if that flag cannot take effect.
     pub is_required: bool,
 }
 
@@ -108,7 +108,7 @@ impl Settings<'_> {
 
         let device = |path: &Path| nearest_existing(path).metadata().ok().map(|found| found.dev());
         let rank = |path: &Path| (Contents::of(path), device(path) != device(root), check_writable(path).is_ok());
-        // A member in Kvorum's folder is newer than one that Bitnami's image has left.
+        // If both directories have data, Kvorum's wins: earlier releases wrote only there.
         let is_own = Contents::of(own.as_ref()) == Contents::Member
             || (rank(own.as_ref()), given.is_some()) > (rank(bitnami.as_ref()), false);
         let chosen = if is_own { own } else { bitnami };

@@ -1,4 +1,4 @@
-//! Revisions that are found in key order, in the index, and needed in revision order, as the backend stores them.
+//! Sorts revisions for compactions and hashes. The index lists them by key, but the backend stores them by revision.
 //!
 //! One large sort would block the writer, so each step adds a sorted run, and the runs are merged one revision at a
 //! time. The revisions are packed into a few bytes each, as they are in the index.

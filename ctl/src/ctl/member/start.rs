@@ -235,7 +235,8 @@ async fn prepare<'a>(
     }
 }
 
-/// The `--initial-cluster` with which the server can wait by itself, if it has run in a cluster that has no quorum now.
+/// If this member has run before and its cluster has no quorum, returns the `--initial-cluster` for the server.
+/// The server then waits for the quorum.
 async fn cluster_without_quorum(settings: &Settings, roster: &Roster, local: &Local<'_>) -> Option<String> {
     if roster.has_quorum() || !local.may_wait_in_server() {
         return None;

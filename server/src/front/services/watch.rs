@@ -124,7 +124,7 @@ impl Watch {
         let Some(stream) = respond.stream_of(self.context.core.history_name()) else { return };
         let (outbox, receiver) = self.hub.outbox(call.client);
         let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
-        // Each future that passes the requests on would keep room for a copy.
+        // `Requests` is boxed, because each nested future below would otherwise reserve its full size.
         let requests = Box::new(Requests {
             messages,
             context: Rc::clone(&self.context),

@@ -33,7 +33,7 @@ pub struct Lifecycle {
     /// Mirrors `stopping`, for async tasks that wait for the stop.
     stopped: watch::Sender<bool>,
     failure: OnceLock<String>,
-    /// Whether the failure is that the member's data are of another history than its cluster's.
+    /// Whether the member has stopped because its data have diverged from the cluster's.
     pub has_other_history: AtomicBool,
 }
 

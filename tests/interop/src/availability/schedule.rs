@@ -92,7 +92,7 @@ pub struct Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Situation {
     MajorityWorks,
-    /// Only the election timeout tells a frozen leader from a slow one.
+    /// The leader's process is paused, so writes wait for the election timeout.
     FrozenLeader,
     /// No write can succeed until the fault has passed.
     NoMajority,
