@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use kvorum_base::golang::parse_bool;
 use kvorum_telemetry::log::is_started_as_etcd;
 
 use super::arguments::Values;
@@ -29,30 +30,49 @@ pub(super) enum BitnamiError {
     NoPassword,
     #[error(
         "authentication cannot be enabled: check that root's password has 1 to 72 bytes, that its file is readable, \
-         and that the configuration file does not turn `require-auth` off"
+         and that `require-auth` is `true` wherever it is set"
     )]
     UnusedPassword,
     #[error("ETCD_START_FROM_SNAPSHOT is not supported: first run `etcdutl snapshot restore FILE --data-dir {0}`")]
     Snapshot(String),
 }
 
-/// The authentication that Bitnami's variables ask for.
+/// What Bitnami's variables ask for, beyond what flags can say.
 #[derive(Default)]
-pub(super) struct Protection {
+pub(super) struct Demands {
     pub root_password: Option<Password>,
-    /// Root's password has turned `--require-auth` on, so the start must fail if that flag cannot take effect.
-    pub is_required: bool,
+    /// Root has a password, and `--require-auth` is not turned off.
+    needs_authentication: bool,
+    /// Bitnami's image would restore a snapshot into an empty data directory.
+    needs_data: bool,
+}
+
+impl Demands {
+    /// Refuses the settings of a configuration file if they would leave the store open, or empty.
+    pub fn check_file(&self, of_file: &Values) -> Result<(), BitnamiError> {
+        if self.needs_authentication && !of_file.get::<bool>(&flags::REQUIRE_AUTH) {
+            return Err(BitnamiError::UnusedPassword);
+        }
+        self.check_data_dir(of_file.data_dir())
+    }
+
+    fn check_data_dir(&self, data_dir: String) -> Result<(), BitnamiError> {
+        if self.needs_data && Contents::of(data_dir.as_ref()) == Contents::Nothing {
+            return Err(BitnamiError::Snapshot(data_dir));
+        }
+        Ok(())
+    }
 }
 
 /// Replaces Bitnami's variables and defaults by the variables of flags.
 pub(super) fn translate(
     command_line: &Values,
     environment: &mut Vec<(String, String)>,
-) -> Result<Protection, BitnamiError> {
+) -> Result<Demands, BitnamiError> {
     let mut settings = Settings { command_line, environment };
     let is_meant = [ALLOW_NONE, PASSWORD, PASSWORD_FILE].iter().any(|name| settings.variable(name).is_some());
     let Some(root) = settings.variable(IMAGE_ROOT).filter(|_| is_meant).map(PathBuf::from) else {
-        return Ok(Protection::default());
+        return Ok(Demands::default());
     };
 
     let is_flag = |name: &String| command_line.arguments.iter().any(|given| variable_of(given.flag.name) == *name);
@@ -68,24 +88,21 @@ pub(super) fn translate(
     }
 
     // Bitnami's image insists on a decision only if the container has no command of its own.
-    let protection = settings.take_password();
+    let demands = settings.take_demands();
     let has_decided = settings.has(&flags::REQUIRE_AUTH) || settings.is_yes(ALLOW_NONE);
     if !has_decided && command_line.arguments.is_empty() && !is_started_as_etcd() {
         return Err(BitnamiError::NoPassword);
     }
     if settings.has(&flags::CONFIG_FILE) {
-        return Ok(protection);
+        return Ok(demands);
     }
 
     if has_decided {
         settings.set_default(&flags::LISTEN_CLIENT_URLS, "http://0.0.0.0:2379");
     }
     settings.set_default(&flags::ADVERTISE_CLIENT_URLS, "http://127.0.0.1:2379");
-    let data_dir = settings.choose_data_dir(&root);
-    if settings.is_yes("ETCD_START_FROM_SNAPSHOT") && Contents::of(data_dir.as_ref()) == Contents::Nothing {
-        return Err(BitnamiError::Snapshot(data_dir));
-    }
-    Ok(protection)
+    demands.check_data_dir(settings.choose_data_dir(&root))?;
+    Ok(demands)
 }
 
 struct Settings<'a> {
@@ -116,17 +133,25 @@ impl Settings<'_> {
         chosen
     }
 
-    fn take_password(&mut self) -> Protection {
+    fn take_demands(&mut self) -> Demands {
         let root_password = self.take(PASSWORD).map(Password);
         let file = self.take(PASSWORD_FILE);
-        let is_required = (root_password.is_some() || file.is_some()) && !self.has(&flags::REQUIRE_AUTH);
-        if is_required {
+        let needs_authentication = (root_password.is_some() || file.is_some()) && !self.declines_authentication();
+        if needs_authentication {
             self.set_default(&flags::REQUIRE_AUTH, "true");
         }
         if let Some(file) = file {
             self.set_default(&flags::ROOT_PASSWORD_FILE, &file);
         }
-        Protection { root_password, is_required }
+        Demands { root_password, needs_authentication, needs_data: self.is_yes("ETCD_START_FROM_SNAPSHOT") }
+    }
+
+    fn declines_authentication(&self) -> bool {
+        if self.command_line.is_given(&flags::REQUIRE_AUTH) {
+            return !self.command_line.get::<bool>(&flags::REQUIRE_AUTH);
+        }
+        self.variable(&variable_of(flags::REQUIRE_AUTH.name))
+            .is_some_and(|value| matches!(parse_bool(&value), Ok(false)))
     }
 
     fn variable(&self, name: &str) -> Option<String> {

@@ -68,9 +68,9 @@ pub fn parse_with_mistake(
     }
 
     let mut environment = environment.to_vec();
-    let protection = bitnami::translate(&values, &mut environment)
+    let mut demands = bitnami::translate(&values, &mut environment)
         .map_err(|error| Failure::refused(error.to_string(), Vec::new()))?;
-    values.root_password = protection.root_password;
+    values.root_password = demands.root_password.take();
     values.record_empty_variables(&environment);
     if let Some(path) = file_named_by(&values, &environment) {
         let mut notices = Vec::new();
@@ -78,8 +78,8 @@ pub fn parse_with_mistake(
         of_file.root_password = values.root_password.take();
         notices.extend(beside_file::record(&mut of_file, &path, values, &environment));
         notices.extend(tentative::apply(&mut of_file, Some(&extras), start_check));
-        if protection.is_required && !of_file.get::<bool>(&flags::REQUIRE_AUTH) {
-            return Err(Failure::refused(bitnami::BitnamiError::UnusedPassword.to_string(), notices).into());
+        if let Err(error) = demands.check_file(&of_file) {
+            return Err(Failure::refused(error.to_string(), notices).into());
         }
         return finish(of_file, &extras, notices);
     }

@@ -25,3 +25,16 @@ fn the_password_protects_the_store_and_a_health_check_can_use_it() {
     check("endpoint health | grep healthy").check(2, &["this image has no shell"]);
     assert!(!member.log().contains("planted"), "{}", member.log());
 }
+
+#[test]
+fn a_password_that_is_too_long_never_leaves_the_store_open() {
+    let mut member = Member::prepare(&tools::server_under_test(), &[]);
+    let variables = [("_KVORUM_IMAGE_ROOT", member.folder().file("")), ("ETCD_ROOT_PASSWORD", "x".repeat(73))];
+    member.set_environment(variables.map(|(name, value)| (name.to_owned(), value.into())).to_vec());
+    assert!(member.restart().is_err() && member.log().contains("at most 72 bytes"), "{}", member.log());
+
+    let settings = member.folder().join("opt/bitnami/etcd/conf");
+    std::fs::create_dir_all(&settings).expect("a folder");
+    std::fs::write(settings.join("etcd.yaml"), "bcrypt-cost: 4").expect("a file");
+    assert!(member.restart().is_err() && member.log().contains("cannot be enabled"), "{}", member.log());
+}

@@ -65,7 +65,11 @@ fn a_password_or_the_consent_to_have_none_is_required() {
     let conf = folder.path().join("opt/bitnami/etcd/conf");
     fs::create_dir_all(&conf).and_then(|()| fs::write(conf.join("etcd.yaml"), "bcrypt-cost: 5")).expect("a file");
     assert_eq!(auth(&both), Ok(AuthConfig { bcrypt_cost: 5, ..plain }));
-    assert!(auth("ETCD_ROOT_PASSWORD_FILE=/missing").is_err_and(|error| error.contains("cannot be enabled")));
+    let unusable = |further: &str| auth(&format!("ETCD_ROOT_PASSWORD_FILE=/missing {further}"));
+    for further in ["", "KVORUM_REQUIRE_AUTH=true", "KVORUM_REQUIRE_AUTH=yes"] {
+        assert!(unusable(further).is_err_and(|error| error.contains("cannot be enabled")), "{further}");
+    }
+    assert!(unusable("KVORUM_REQUIRE_AUTH=false").is_ok_and(|auth| !auth.is_required));
 }
 
 #[test]
@@ -82,6 +86,11 @@ fn no_data_are_left_behind() {
     let beside_flag = in_image(folder.path(), "--data-dir=own", &format!("{OPEN} ETCD_START_FROM_SNAPSHOT=yes"));
     assert!(beside_flag.is_err_and(|error| error.contains("snapshot restore")));
 
+    let file = folder.path().join("etcd.yaml");
+    fs::write(&file, format!("data-dir: {}", given.display())).expect("the folder is writable");
+    let with_file = format!("ETCD_START_FROM_SNAPSHOT=yes ETCD_CONFIG_FILE={}", file.display());
+    assert!(chosen(&with_file).is_err_and(|error| error.contains("snapshot restore")));
+
     // Not even root can look into a circle of links.
     let volume = folder.path().join("bitnami");
     std::os::unix::fs::symlink("bitnami", &volume).expect("the folder is writable");
@@ -92,6 +101,7 @@ fn no_data_are_left_behind() {
         fs::create_dir_all(with_data.join("member")).expect("the folder is writable");
         assert_eq!(chosen("ETCD_START_FROM_SNAPSHOT=yes").as_ref(), Ok(with_data));
     }
+    assert_eq!(chosen(&with_file).as_ref(), Ok(&given));
 }
 
 #[test]
