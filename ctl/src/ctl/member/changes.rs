@@ -26,8 +26,8 @@ pub fn normal_urls(urls: &[String]) -> Vec<String> {
     urls
 }
 
-pub fn at_urls<'a>(roster: &'a Roster, peer_urls: &[String]) -> Option<&'a Member> {
-    roster.members.iter().find(|member| normal_urls(&member.peer_urls) == normal_urls(peer_urls))
+pub fn at_urls<'a>(members: &'a [Member], peer_urls: &[String]) -> Option<&'a Member> {
+    members.iter().find(|member| normal_urls(&member.peer_urls) == normal_urls(peer_urls))
 }
 
 pub async fn check_removal(settings: &Settings, roster: &Roster, old: &Member) -> Result<(), Hold> {

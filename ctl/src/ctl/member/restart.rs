@@ -148,7 +148,7 @@ impl<'a> Awaited<'a> {
     }
 
     fn find<'r>(&mut self, roster: &'r Roster) -> Result<&'r Member, Hold> {
-        let successor = || at_urls(roster, self.peer_urls.as_ref()?).filter(|member| !member.name.is_empty());
+        let successor = || at_urls(&roster.members, self.peer_urls.as_ref()?).filter(|member| !member.name.is_empty());
         if let Some(member) = names::find(&roster.members, self.operand)?.or_else(successor) {
             self.peer_urls = Some(member.peer_urls.clone());
             return Ok(member);

@@ -210,10 +210,9 @@ async fn prepare<'a>(
     let mut waiting = Waiting::begin(settings, Duration::ZERO)?;
     let mut added_at = None;
     let step = async |roster: &Roster| {
-        let has_served = roster.members.iter().any(|member| !member.client_urls.is_empty());
         if let Some(members) = cluster_without_quorum(settings, roster, local).await {
             Ok(Start::Join(members))
-        } else if local.founders.is_empty() || has_served {
+        } else if local.founders.is_empty() || has_served(&roster.members) {
             let start = make_place(settings, roster, local).await?;
             // The certificate with which to ask is known only from flags.
             if matches!(start, Start::Join(_))
@@ -250,9 +249,13 @@ async fn cluster_without_quorum(settings: &Settings, roster: &Roster, local: &Lo
     let reports = join_all(roster.failing_endpoints().filter(|_| roster.members.is_empty()).map(report_at)).await;
     let members = reports.iter().flatten().next().map_or(&roster.members, |report| &report.members);
 
-    let own = members.iter().find(|member| normal_urls(&member.peer_urls) == normal_urls(&local.peer_urls))?;
-    let has_served = members.iter().any(|member| !member.client_urls.is_empty());
-    (has_served && own.name == local.name).then(|| initial_cluster(local.name, MemberId(own.id), members))
+    let own = at_urls(members, &local.peer_urls)?;
+    (has_served(members) && own.name == local.name).then(|| initial_cluster(local.name, MemberId(own.id), members))
+}
+
+/// Whether a cluster with these members has ever had a quorum.
+fn has_served(members: &[kvorum_client::response::Member]) -> bool {
+    members.iter().any(|member| !member.client_urls.is_empty())
 }
 
 /// Holds while a healthy voter does not answer at its peer port, because a joining server exits if it is refused there.
@@ -400,7 +403,7 @@ async fn promote_for(settings: &Settings, local: &Local<'_>, server: i64) -> Res
             make_place(settings, roster, local).await?;
             return Err(Hold::Wait(format!("{} has not joined yet", printable(local.name))));
         }
-        match at_urls(roster, &local.peer_urls) {
+        match at_urls(&roster.members, &local.peer_urls) {
             Some(member) if member.is_learner => promote(roster, MemberId(member.id)).await,
             _ => Ok(()),
         }
