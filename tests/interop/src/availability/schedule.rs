@@ -118,9 +118,11 @@ impl Step {
         use Event::*;
         let hit = match self.event {
             MachineReturns | MoveLeader | Grow | Backup | SlowPeer(_) | DistantPeers => 0,
+            // A member with a damaged database still votes and stores entries.
+            FlippedBit(_) => 0,
             Replace => usize::from(!self.is_one_down),
             MachineFails(_) | Restart(_) | Kill(_) | Freeze(_) | Upgrade | Shrink(_) => 1,
-            LateVolume | StalledDisk(_) | FlippedBit(_) | EmptyDisk | OlderDisk => 1,
+            LateVolume | StalledDisk(_) | EmptyDisk | OlderDisk => 1,
             KillAll | Restore | LateVolumes => return Situation::NoMajority,
         };
         match self.event {
@@ -257,6 +259,7 @@ mod tests {
         assert_eq!(situations(Event::Kill(Leader), false), [Situation::MajorityWorks; 2]);
         assert_eq!(situations(Event::Freeze(Leader), true), [Situation::NoMajority, Situation::FrozenLeader]);
         assert_eq!(situations(Event::Replace, true), [Situation::MajorityWorks; 2]);
+        assert_eq!(situations(Event::FlippedBit(Leader), true), [Situation::MajorityWorks; 2]);
         assert_eq!(situations(Event::KillAll, false), [Situation::NoMajority; 2]);
     }
 }
