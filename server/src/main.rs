@@ -11,7 +11,6 @@ mod systemd;
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvorum_base::ids::to_hex;
@@ -282,10 +281,7 @@ fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests) -
         }
         Err(reason) => {
             log::emit(Level::Fatal, "the member stopped", &[("error", Value::Text(reason.clone()))]);
-            match lifecycle.has_other_history.load(Ordering::Acquire) {
-                true => last_error::tell_other_history(config, &others, &reason),
-                false => last_error::tell(config, &others, &reason),
-            }
+            last_error::tell_failed_run(config, others, &reason, lifecycle.divergence.get());
             ExitCode::FAILURE
         }
     };

@@ -135,16 +135,23 @@ pub enum Objection {
     OtherHistory { leader: MemberId, own: HistoryName, other: HistoryName },
 }
 
+/// A member and its cluster have gone separate ways, so that each may have writes that the other lacks.
+#[derive(Debug)]
+pub struct Divergence {
+    /// Where the cluster answers, if the member's own list does not lead there.
+    pub unlisted_peer_urls: Vec<String>,
+}
+
 impl Verdict {
-    /// Whether the member and its cluster have gone separate ways, so that each may have writes that the other lacks.
-    pub fn shows_other_history(&self) -> bool {
-        use Objection::{CalledByFormerCluster, FormerCluster, LeaderLacksEntry, OtherHistory};
-        matches!(
-            self,
-            Self::StayOut(
-                LeaderLacksEntry { .. } | OtherHistory { .. } | FormerCluster { .. } | CalledByFormerCluster(_)
-            )
-        )
+    pub fn divergence(&self) -> Option<Divergence> {
+        let Self::StayOut(objection) = self else { return None };
+        let unlisted_peer_urls = match objection {
+            Objection::LeaderLacksEntry { .. } | Objection::OtherHistory { .. } => Vec::new(),
+            Objection::FormerCluster { url, .. } => vec![url.clone()],
+            Objection::CalledByFormerCluster(caller) => caller.peer_urls.split(',').map(str::to_owned).collect(),
+            _ => return None,
+        };
+        Some(Divergence { unlisted_peer_urls })
     }
 
     /// Whether the verdict must be saved, because a restart on the same disk could serve wrong data before the evidence

@@ -10,7 +10,6 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use kvorum_api::MemberId;
@@ -63,7 +62,9 @@ pub fn evidence_of_loss(core: &Core, flags: Flags, sender: MemberId, loss: DataL
 pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
     let description = verdict.explain(evidence);
     let directory = MemberPaths::new(&evidence.flags.data_dir, None).member;
-    core.lifecycle.has_other_history.fetch_or(verdict.shows_other_history(), Ordering::Release);
+    if let Some(divergence) = verdict.divergence() {
+        core.lifecycle.divergence.get_or_init(|| divergence);
+    }
 
     // Stop first, because writing the file waits for the disk. The file still gets written: the member's shutdown waits
     // for the calling thread.

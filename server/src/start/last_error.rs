@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvorum_api::kvorumpb::LastError;
 use kvorum_base::urls::Url;
+use kvorum_cluster::verdict::Divergence;
 use kvorum_config::Config;
 use kvorum_peer::questions;
 use kvorum_telemetry::outlook::others::LAST_ERROR_CHARACTERS_MAX;
@@ -31,13 +32,10 @@ pub fn configured_others(config: &Config) -> Vec<Url> {
 }
 
 /// Sends the error with which a member has stopped to the members at the peer URLs `others`.
-pub fn tell(config: &Config, others: &[Url], error: &str) {
-    send(config, others, error, LastError::default());
-}
-
-/// Like [`tell`], for a member whose data are of another history than its cluster's.
-pub fn tell_other_history(config: &Config, others: &[Url], error: &str) {
-    send(config, others, error, LastError { has_other_history: true, ..LastError::default() });
+pub fn tell_failed_run(config: &Config, mut others: Vec<Url>, error: &str, divergence: Option<&Divergence>) {
+    let unlisted = divergence.into_iter().flat_map(|divergence| &divergence.unlisted_peer_urls);
+    others.extend(unlisted.filter_map(|url| Url::parse(url).ok()));
+    send(config, &others, error, LastError { has_other_history: divergence.is_some(), ..LastError::default() });
 }
 
 pub fn tell_failed_start(config: &Config, error: &StartError) {

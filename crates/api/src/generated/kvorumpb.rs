@@ -1090,7 +1090,7 @@ pub struct LastError {
     /// The member did not start, because its data are missing or damaged.
     #[prost(bool, tag = "4")]
     pub has_lost_data: bool,
-    /// The member stopped because its data are of another history than the others'. They may hold the only copy of writes.
+    /// The member stopped because its data have diverged from the cluster's. Its disk may have the only copy of writes.
     #[prost(bool, tag = "5")]
     pub has_other_history: bool,
 }

@@ -62,8 +62,13 @@ impl Others {
 
     /// The id must be in the member list, which bounds their number.
     pub fn record_last_error(&mut self, now: MemberTime, error: &LastError) {
-        let text = error.error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect();
-        self.last_errors.insert(MemberId(error.member_id), (LastError { error: text, ..*error }, now));
+        let id = MemberId(error.member_id);
+        let text: String = error.error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect();
+
+        // A refused restart repeats the error that the member has saved, but no longer knows its kind.
+        let earlier = self.last_errors.get(&id).map(|(earlier, _)| earlier).filter(|earlier| earlier.error == text);
+        let has_other_history = error.has_other_history || earlier.is_some_and(|earlier| earlier.has_other_history);
+        self.last_errors.insert(id, (LastError { error: text, has_other_history, ..*error }, now));
     }
 
     /// The id must be that of a removed member.

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use kvorum_cluster::verdict::Divergence;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
@@ -33,8 +34,8 @@ pub struct Lifecycle {
     /// Mirrors `stopping`, for async tasks that wait for the stop.
     stopped: watch::Sender<bool>,
     failure: OnceLock<String>,
-    /// Whether the member has stopped because its data have diverged from the cluster's.
-    pub has_other_history: AtomicBool,
+    /// Set if the member has stopped because its data have diverged from the cluster's.
+    pub divergence: OnceLock<Divergence>,
 }
 
 impl Lifecycle {

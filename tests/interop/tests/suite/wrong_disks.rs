@@ -7,7 +7,7 @@ use std::process::Command;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::process::{
-    Cluster, Member, Program, QUICK_ELECTIONS, form_cluster, initial_cluster, prepare_to_join,
+    Cluster, Member, Program, QUICK_ELECTIONS, Signal, form_cluster, initial_cluster, prepare_to_join,
 };
 use kvorum_testkit::wait::{LONG, run, until};
 use kvorum_testkit::{Folder, command, http, ports, tools};
@@ -136,6 +136,29 @@ fn a_cluster_of_its_own_stops_when_the_real_one_returns_and_serves_again_only_if
         first.stop();
         first.restart().expect("it has left the other cluster");
         assert_eq!(first.client().get("only here").await.as_deref(), Some("value"));
+    });
+}
+
+#[test]
+fn why_learns_of_a_member_that_ran_as_a_cluster_of_its_own() {
+    run(async {
+        let mut cluster = grown_cluster(&kvorum()).await;
+        cluster.members.iter_mut().for_each(Member::kill);
+        let [first, others @ ..] = &mut cluster.members[..] else { unreachable!("there are three") };
+        lose_disk(first);
+        first.restart().expect("nothing shows that the cluster exists");
+
+        first.signal(Signal::STOP);
+        others.iter_mut().for_each(|member| member.launch().expect("it starts"));
+        others[0].wait_until_ready(LONG).expect("two are a quorum");
+        first.signal(Signal::CONT);
+        until("`why` names the other history", async || {
+            let mut why = command::kvorumctl();
+            why.args(["why", "--endpoints", others[0].url()]);
+            let output = command::finish_in_background(why).await.output;
+            if output.contains("Copy its data directory") { Ok(()) } else { Err(output) }
+        })
+        .await;
     });
 }
 
