@@ -3,7 +3,7 @@
 //! identifiers ([`ids`]), URLs ([`urls`]),
 //! flags of command lines ([`flags`]), quoting for a [`shell`], manual pages ([`manual`]), sizes and times for people
 //! ([`units`]), metrics ([`instruments`]), thread priorities ([`scheduling`]), rate limits for repeated log lines
-//! ([`repeats`]), the text of [`secret_files`], a [`fair_queue`],
+//! ([`repeats`]), the text of [`secret_files`], a [`fair_queue`], the [`quotation`] of errors,
 //! and a seeded random number generator ([`random`]).
 //!
 //! Nothing here opens a file or a socket, or depends on how a member works.
@@ -16,6 +16,7 @@ pub mod golang;
 pub mod ids;
 pub mod instruments;
 pub mod manual;
+pub mod quotation;
 pub mod random;
 pub mod repeats;
 pub mod scheduling;

@@ -5,8 +5,8 @@
 //! the others find. [`suppression`] then drops those that are consequences, and [`overview`] adds the summary and what
 //! was checked.
 //!
-//! A summary may quote a member's error as evidence. Advice follows from the kind of that error and from the state of
-//! the cluster, which the member did not know.
+//! A summary may quote the first sentence of a member's error as evidence. Advice follows from the kind of that error
+//! and from the state of the cluster, which the member did not know.
 //!
 //! Advice that destroys something is given only if the reports establish that it is needed and safe, or, in
 //! [`recovery`], under a condition that the operator must check.
@@ -18,6 +18,7 @@ mod connections;
 mod contacts;
 mod differences;
 mod disks;
+mod endpoints;
 mod failures;
 mod followers;
 mod load;
@@ -57,6 +58,7 @@ const RULES: &[fn(&Cluster) -> Vec<Finding>] = &[
     differences::findings,
     recovery::findings,
     contacts::findings,
+    endpoints::findings,
     roles::findings,
     disks::findings,
     space::findings,

@@ -1,4 +1,5 @@
-//! Words a verdict for the operator: what was found, in which directory, and what to do.
+//! Words a verdict for the operator: what was found, in which directory, and what to do. `kvorumctl why` quotes only
+//! the first sentence, which must therefore propose no step.
 
 use kvorum_api::MemberId;
 use kvorum_base::golang::quote;
@@ -42,21 +43,21 @@ impl Subject<'_> {
         match pending {
             Pending::Callers => "listening for members that expect a peer at this address".to_owned(),
             Pending::Founders(awaited) => format!(
-                "data directory {} is empty. Before this member starts with it, it waits for an answer from {}, which \
-                 may have the cluster's data. If this is a first start, start all members of --initial-cluster",
+                "data directory {} is empty, and before this member starts with it, it waits for an answer from {}, \
+                 which may have the cluster's data. If this is a first start, start all members of --initial-cluster",
                 self.data_dir,
                 awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             ),
             Pending::Witnesses(awaited) => format!(
-                "data directory {} is empty. Before this member starts with it, it waits for {} to answer and \
+                "data directory {} is empty, and before this member starts with it, it waits for {} to answer and \
                  catch up with a leader, in case this member has lost writes with its disk. If you are sure that it \
                  has never run, start it once without --auto-repair",
                 self.data_dir,
                 awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             ),
             Pending::Publication(publication) => format!(
-                "data directory {} is empty. Before this member starts with it, the cluster must record its client \
-                 URLs, which it has sent to {}. Check that the cluster takes writes",
+                "data directory {} is empty, and before this member starts with it, the cluster must record its \
+                 client URLs, which it has sent to {}. Check that the cluster takes writes",
                 self.data_dir, publication.recipient
             ),
             Pending::Cluster => {

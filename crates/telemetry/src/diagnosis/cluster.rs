@@ -2,12 +2,13 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::{self, AlarmType};
 use kvorum_api::kvorumpb::{
     Condition, Contact, FailureKind, Interval, LastError, MemberActivity, MemberReport, SilentEndpoint, SlowRequest,
-    Stage, Usage,
+    Stage, Usage, incident,
 };
 use kvorum_base::ids::to_hex;
 
@@ -16,6 +17,7 @@ use super::connections::classify;
 use crate::findings::Subject;
 use crate::findings::words::{listed, plain};
 use crate::outlook::pauses::Paused;
+use crate::outlook::{before, incidents};
 
 /// The connections of a member may end this long after it has sent its last error.
 const ENDING_MILLISECONDS: u64 = 3_000;
@@ -76,6 +78,13 @@ impl Member {
 
     pub fn is_down(&self) -> bool {
         self.failure.is_some()
+    }
+
+    /// How many incidents of this kind have ended at most `age` ago.
+    pub fn incidents_within(&self, kind: incident::Kind, age: Duration) -> usize {
+        let Some(outlook) = &self.report.outlook else { return 0 };
+        let since = before(outlook.now_milliseconds, age);
+        incidents::of_kind(outlook, kind).iter().filter(|incident| incident.ended_milliseconds >= since).count()
     }
 
     pub fn waits_without_data(&self) -> bool {

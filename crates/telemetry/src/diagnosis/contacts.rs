@@ -17,7 +17,6 @@ use super::{addresses, recovery};
 use crate::findings::words::{excerpt, lasted, listed, plain, sentences, steps};
 use crate::findings::{Cause, Finding, Subject, warning_if};
 use crate::limits::DISCONNECTIONS_AGE_MAX;
-use crate::outlook::{before, incidents};
 
 /// Members find each other again within this time after a start, or after a connection has ended.
 const FAILING_MILLISECONDS_MIN: u64 = 2_000;
@@ -55,7 +54,6 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
         None => found.push(no_leader(cluster, &broken)),
     }
     found.extend(cluster.members.iter().filter_map(|member| failed_member(cluster, member)));
-    found.extend(cluster.silent_endpoints.iter().filter_map(|silent| unreachable_endpoint(cluster, silent)));
     found
 }
 
@@ -315,8 +313,6 @@ fn never_started(member: &Member, effect: &str) -> Finding {
         .with_advice(advice)
 }
 
-/// The error is the member's own, and may name a remedy whose precondition only that member can establish. The remedy
-/// in an error about lost data needs a leader, so without one that error is not quoted.
 fn failed_member(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let LastError { error, age_milliseconds, has_lost_data, has_other_history, .. } = cluster.last_error(member)?;
     if *has_other_history {
@@ -332,20 +328,30 @@ fn failed_member(cluster: &Cluster, member: &Member) -> Option<Finding> {
         ));
     }
 
-    let reason = if *has_lost_data && cluster.leader().is_none() {
-        "because its data are missing or damaged".to_owned()
-    } else {
-        format!("with this error: {}", excerpt(error.trim_end_matches('.'), 2 * QUOTED_WORDS_MAX))
-    };
-    let summary = format!("{} ended {} ago {reason}.", member.name, lasted(*age_milliseconds));
+    let reason = excerpt(error, 2 * QUOTED_WORDS_MAX);
+    let summary = format!("{} ended {} ago with this error: {reason}.", member.name, lasted(*age_milliseconds));
 
     // The cost puts it before the finding that the member does not answer.
-    let finding = Finding::warning(Cause::FailedMember, member.subject(), summary).with_cost(1).with_topic(reason);
+    let finding = Finding::warning(Cause::FailedMember, member.subject(), summary).with_cost(1);
     Some(match has_lost_data {
-        true if cluster.has_lost_majority() => finding.with_advice(recovery::SEE_STEPS),
-        true => finding.with_advice(remedy(FailureKind::NoData, Target::Missing)),
-        false => finding,
+        true => finding.with_advice(remedy_for_lost_data(cluster, member)),
+        false => finding.with_topic(reason),
     })
+}
+
+fn remedy_for_lost_data(cluster: &Cluster, member: &Member) -> String {
+    let usual = remedy(FailureKind::NoData, Target::Missing);
+    if cluster.has_lost_majority() {
+        recovery::SEE_STEPS.to_owned()
+    } else if cluster.leader().is_none() {
+        usual.to_owned()
+    } else {
+        format!(
+            "{usual} Without that flag, run `kvorumctl member replace {}`, and start the member on an empty data \
+             directory with the settings that the command prints.",
+            to_hex(member.id)
+        )
+    }
 }
 
 /// In how many directions a member and the leader do not reach each other.
@@ -417,12 +423,8 @@ fn broken_link(broken: &[BrokenLink]) -> Option<Finding> {
 
 /// How many of the connections to a member have ended for another reason than its clean restarts.
 fn unplanned_disconnections(to: &Member, contact: &Contact) -> u32 {
-    let restarts = to.report.outlook.iter().flat_map(|outlook| {
-        let since = before(outlook.now_milliseconds, DISCONNECTIONS_AGE_MAX);
-        let all = incidents::of_kind(outlook, incident::Kind::Restart);
-        all.into_iter().filter(move |restart| restart.ended_milliseconds >= since)
-    });
-    contact.disconnections.saturating_sub(restarts.count() as u32)
+    let restarts = to.incidents_within(incident::Kind::Restart, DISCONNECTIONS_AGE_MAX);
+    contact.disconnections.saturating_sub(restarts as u32)
 }
 
 fn flapping_member(cluster: &Cluster) -> Option<Finding> {
@@ -437,29 +439,4 @@ fn flapping_member(cluster: &Cluster) -> Option<Finding> {
     let summary =
         format!("The connections {which} come and go: they ended up to {most} times in the last five minutes.");
     Some(Finding::warning(Cause::FlappingMember, subject, summary))
-}
-
-fn unreachable_endpoint(cluster: &Cluster, silent: &SilentEndpoint) -> Option<Finding> {
-    if silent.is_advertised || silent.is_connected {
-        return None;
-    }
-    // It may only have been slower than the others.
-    let severity = warning_if(!matches!(silent.kind(), FailureKind::TimedOut | FailureKind::Silent));
-    let owners: Vec<&Member> = cluster.members.iter().filter(|member| member.is_at(&silent.endpoint)).collect();
-    let owner = owners.first().filter(|_| owners.len() == 1);
-    let whose = owner.map_or(String::new(), |member| format!(", the client URL of {}", member.name));
-    let summary = format!("There is no connection to {} ({}){whose}.", plain(&silent.endpoint), silent.reason);
-    let subject = owner.map_or(Subject::Cluster, |member| member.subject());
-    let finding = Finding::new(severity, Cause::UnreachableEndpoint, subject, summary);
-
-    // A port that refuses a handshake shows that its member runs, so that member's absence does not explain it.
-    Some(match silent.kind() {
-        FailureKind::Tls => finding.independent_if(true).with_advice(
-            "A server runs there, but one side does not accept the other's certificate. Compare this tool's --cacert \
-             and --cert with the member's --cert-file and --trusted-ca-file: after a change of the authority, every \
-             member needs the new file. The member logs its side as \"rejected connection\".",
-        ),
-        FailureKind::Protocol => finding.independent_if(true),
-        _ => finding,
-    })
 }

@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use kvorum_api::kvorumpb::{LateFollower, Progress, Stall, TaskKind};
+use kvorum_api::kvorumpb::{LateFollower, Progress, Stall, TaskKind, incident};
 use kvorum_api::{GrpcMethod, MemberId};
 use kvorum_base::ids::to_hex;
 use kvorum_base::units::{count, time};
 
 use super::causers;
-use super::cluster::{Cluster, Member};
+use super::cluster::{Cluster, Member, names};
 use super::disks::slow_syncs;
-use crate::findings::{Cause, Finding, Subject, warning_if};
+use crate::findings::{Cause, Finding, Subject, catalog, warning_if};
 use crate::progress;
 
 /// A follower gets an entry within milliseconds; a database may take minutes.
@@ -138,10 +138,16 @@ fn leader_changes(cluster: &Cluster) -> Option<Finding> {
 
     let summary =
         format!("The leader changed {changes} times in the last minute; each time, writes wait for an election.");
-    Some(
-        Finding::new(severity, Cause::LeaderChanges, Subject::Cluster, summary)
-            .with_evidence(&causers::caller_of(cluster, &[GrpcMethod::MoveLeader])),
-    )
+    let finding = Finding::new(severity, Cause::LeaderChanges, Subject::Cluster, summary)
+        .with_evidence(&causers::caller_of(cluster, &[GrpcMethod::MoveLeader]));
+
+    let has_crashed = |member: &&Member| member.incidents_within(incident::Kind::Crash, Duration::from_secs(60)) > 0;
+    Some(match names(cluster.answering().filter(has_crashed)) {
+        none if none.is_empty() => finding,
+        crashed => finding
+            .with_evidence(&format!(" Meanwhile, {crashed} restarted after an unclean stop."))
+            .with_advice(catalog::entry(Cause::RecentCrash).remedy),
+    })
 }
 
 fn promotable(member: &Member, committed: u64) -> Option<Finding> {

@@ -65,8 +65,9 @@ pub fn entry(cause: Cause) -> Entry {
         UnreachableMember => row("Nobody gets an answer from a member, or it was added and never started.",
             "Start the member, or repair the network to its peer port.").explains(OF_ABSENCE),
         FailedMember => row("The error with which a member stopped or did not start.",
-            "Remove that cause before you start the member again; `kvorum --check` with its flags tests its machine. \
-             To make room, delete nothing inside the data directory or --wal-dir."),
+            "Remove that cause before you start the member again. The last line of its log has the whole error, and \
+             `kvorum --check` with its flags tests its machine. To make room, delete nothing inside the data \
+             directory or --wal-dir."),
         LateFollower => row("A member is connected to the leader, but does not get or store its entries.",
             "If this lasts, the network to that member may drop large packets (MTU: `ping -M do -s 1472` from the \
              leader), lose packets, or lack bandwidth. Otherwise check its disk and its log.")

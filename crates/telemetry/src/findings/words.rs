@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kvorum_api::kvorumpb::{FailedCalls, PrefixShare};
 use kvorum_base::golang::quote;
+use kvorum_base::quotation::first_sentence;
 use kvorum_base::units;
 
 /// Smaller prefixes are not worth naming.
@@ -33,8 +34,9 @@ pub fn steps(parts: &[&str]) -> String {
     }
 }
 
-/// The beginning of an error that another process has worded, and whose length is therefore unknown.
+/// The beginning of an error that another process has worded. It ends before the steps that the error proposes.
 pub fn excerpt(error: &str, words_max: usize) -> String {
+    let error = first_sentence(error);
     match error.match_indices(' ').nth(words_max - 1) {
         Some((end, _)) => format!("{}…", &error[..end]),
         None => error.to_owned(),

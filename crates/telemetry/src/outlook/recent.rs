@@ -3,6 +3,7 @@
 
 use kvorum_api::kvorumpb::incident::Kind;
 use kvorum_api::kvorumpb::{Incident, Outlook, Severity};
+use kvorum_base::quotation::first_sentence;
 use kvorum_base::units::count;
 
 use super::incidents::{self, of_kind, series_gap_milliseconds};
@@ -110,7 +111,8 @@ pub fn finding(outlook: &Outlook, kind: Kind, subject: Subject, member: &str) ->
         }
         _ => String::new(),
     };
-    let detail = if latest.detail.is_empty() { String::new() } else { format!(": {}", latest.detail) };
+    let detail = if kind == Kind::Failure { first_sentence(&latest.detail) } else { &latest.detail };
+    let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
     let summary = format!("{member} {what}{times} {age} ago{duration}{detail}.");
     Some(Finding::new(severity, cause, subject, summary).with_topic(topic))
 }

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::{join, join_all};
 use kvorum_api::kvorumpb::{ExamineRequest, MemberReport, SilentEndpoint};
 use kvorum_api::{Cause, Code, EtcdError};
+use kvorum_base::quotation::first_sentence;
 use kvorum_base::urls::Scheme;
 use kvorum_client::diagnostics::{
     DiagnoseResponse, ExamineResponse, Finding, MemberView, Severity, Survey, Unanswered,
@@ -210,7 +211,7 @@ impl<'a> Asking<'a> {
                 ConnectionFailure::new(FailureKind::Protocol, "it runs etcd, or an older version of Kvorum")
             }
             Some(error) if error.code() == Code::OutOfRange => {
-                ConnectionFailure::new(FailureKind::Starting, error.text())
+                ConnectionFailure::new(FailureKind::Starting, first_sentence(error.text()))
             }
             Some(error) if is_connected => ConnectionFailure::new(FailureKind::Broken, session::error_text(error)),
             _ if is_connected => timed_out(),

@@ -87,7 +87,8 @@ fn remedy(silent: &SilentEndpoint) -> &'static str {
     match silent.kind() {
         FailureKind::Starting => {
             "Give `why` the endpoints of all members: only one that runs with its data can tell what the cluster \
-             needs. Do not restart this member meanwhile, because that would begin its start again."
+             needs. If none does, this member's log has the steps. Do not restart it meanwhile, because that would \
+             begin its start again."
         }
         _ if silent.is_connected => {
             "A server answers there, but makes no diagnosis. If it is a proxy, its members may be down: ask them \

@@ -7,7 +7,7 @@ use super::*;
 use crate::outlook::reserves::reserve;
 
 const WORDS_MAX: usize = 200;
-const NESTED: &str = "the start fails: run `kvorumctl member replace 2`";
+const NESTED: &str = "the start fails. Run `kvorumctl member replace 2`";
 
 /// A cluster without a leader, whose last members fail in these ways.
 fn outage(size: u64, kinds: &[FailureKind], error: &str) -> Vec<MemberReport> {
@@ -49,6 +49,34 @@ fn a_majority_without_data_gets_the_recovery_once_whether_it_waits_or_has_ended(
     // The volume of m2 is back, so its last error no longer counts.
     let returning = examine(0, ended, &[endpoint(2, FailureKind::Starting, "reading")]).findings;
     expect(&returning[..1], "no-leader", &["Begin with m2. Wait"]);
+}
+
+#[test]
+fn an_error_is_quoted_without_the_steps_that_its_member_has_proposed() {
+    let error = "/data is not usable. Wrong --data-dir? If not, use --force-new-cluster";
+    for (leader, has_lost_data) in [(0, false), (0, true), (1, false), (1, true)] {
+        let mut reports = cluster(&[leader; 3], &[(1, 3), (2, 3)]);
+        silence(&mut reports, &[3], "Connection refused (os error 111)");
+        let mut waiting = reports.clone();
+        waiting[2].set_unavailable_kind(FailureKind::NoData);
+        let waiting = format!("{:?}", examine(0, waiting, &[endpoint(3, FailureKind::Starting, error)]).findings);
+        assert!(!waiting.contains("--force"), "{waiting}");
+
+        reports[0].last_errors =
+            vec![LastError { member_id: 3, error: error.into(), has_lost_data, ..Default::default() }];
+        let all = format!("{:?}", found(reports));
+        assert!(all.contains("/data is not usable.") && !all.contains("--force"), "{all}");
+        assert_eq!(all.contains("`kvorumctl member replace 3`"), leader == 1 && has_lost_data, "{all}");
+    }
+}
+
+#[test]
+fn endpoints_of_no_member_that_fail_alike_are_one_finding() {
+    let kinds = [FailureKind::Refused, FailureKind::Lookup, FailureKind::Refused];
+    let silent = Vec::from_iter((7..).zip(kinds).map(|(id, kind)| endpoint(id, kind, "no")));
+    let found = examine(0, cluster(&[1; 3], &[]), &silent).findings;
+    expect(&found[..1], "unreachable-endpoint", &["m7:2379 (no). This also concerns m9:2379."]);
+    expect(&found[1..], "unreachable-endpoint", &["m8:2379"]);
 }
 
 #[test]

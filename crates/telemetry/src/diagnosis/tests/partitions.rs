@@ -203,6 +203,19 @@ fn clean_restarts_are_no_flapping() {
 }
 
 #[test]
+fn leaders_that_crash_need_no_longer_timeouts() {
+    let advice = |now_milliseconds| {
+        let mut reports = cluster(&[1, 1, 1], &[]);
+        of(activity(&mut reports[0])).leader_changes = 5;
+        let incidents = vec![Incident { kind: incident::Kind::Crash.into(), count: 1, ..Incident::default() }];
+        reports[2].outlook = Some(Outlook { incidents, now_milliseconds, ..Outlook::default() });
+        found(reports).remove(0).advice
+    };
+    assert!(advice(30_000).starts_with("Find out what ended"), "{}", advice(30_000));
+    assert!(advice(900_000).contains("--election-timeout"), "{}", advice(900_000));
+}
+
+#[test]
 fn lost_packets() {
     let delayed = |delayed_probes: u32, processor_wait_microseconds: u64| {
         let mut reports = cluster(&[1, 1, 1], &[]);
@@ -300,6 +313,19 @@ fn a_member_that_has_ended_with_another_history_is_critical_and_its_advice_is_no
     let found = found(reports);
     expect(&found[..1], "failed-member", &["another history", "Copy its data directory"]);
     assert!(found[0].severity() == Severity::Critical && !format!("{found:?}").contains("--force"), "{found:?}");
+}
+
+#[test]
+fn another_history_stays_known_while_restarts_repeat_its_error() {
+    let mut others = crate::outlook::others::Others::default();
+    let mut report = cluster(&[1], &[]).remove(0);
+    let known = [("diverged", true), ("diverged", false), ("no space", false)].map(|(error, has_other_history)| {
+        let error = LastError { member_id: 1, error: error.into(), has_other_history, ..Default::default() };
+        others.record_last_error(Default::default(), &error);
+        others.fill(Default::default(), &mut report);
+        report.last_errors[0].has_other_history
+    });
+    assert_eq!(known, [true, true, false]);
 }
 
 #[test]
