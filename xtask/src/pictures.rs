@@ -70,7 +70,7 @@ fn speed(tables: &str) -> Result<String, String> {
     Ok(format!(
         "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 660 {height}' role='img'>\n\
          <title>Requests per second: Kvorum beside etcd</title>\n{STYLE}\n\
-         <text x='{LEFT}' y='16'>requests per second: <tspan class='theirs'>■</tspan> etcd 3.7.4 \
+         <text x='{LEFT}' y='16'>requests per second: <tspan class='theirs'>■</tspan> etcd \
          <tspan class='ours'>■</tspan> Kvorum, same machine</text>\n{bars}</svg>\n"
     ))
 }

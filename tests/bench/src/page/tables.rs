@@ -70,6 +70,7 @@ pub const ALL: &[Table] = &[
         runs: 1,
         ..USUAL
     },
+    Table { name: "cached-get", cases: &["cached-get"], columns: &[PerSecond, P50, P99], ..USUAL },
     Table {
         name: "puts",
         cases: &["put-10x50", "cluster-put", "put-100x1", "put-h2load", "put-1x1", "keepalive"],
