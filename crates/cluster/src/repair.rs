@@ -4,7 +4,7 @@
 //!
 //! The member returns under a new id, because it has forgotten votes that it cast under the old one. It
 //!
-//! 1. saves a [`Note`] with both ids, from which it continues after a crash;
+//! 1. saves a [`RepairNote`] with both ids, from which it continues after a crash;
 //! 2. proposes the removal of its old id;
 //! 3. moves its files aside, once a linearizable read shows that the removal is committed;
 //! 4. proposes its new id as a learner, and joins;
@@ -47,7 +47,7 @@ const SPARE_BYTES: u64 = 16 << 20;
 
 /// A member's record of its last repair.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Note {
+pub struct RepairNote {
     pub began_unix_seconds: u64,
     /// `None` once the member has a log again.
     pub pending: Option<Replacement>,
@@ -86,7 +86,7 @@ pub enum Stage {
 pub struct Local {
     pub flags: Flags,
     pub remains: Remains,
-    pub note: Option<Note>,
+    pub note: Option<RepairNote>,
     pub unix_seconds: u64,
     pub learners_max: usize,
     pub room: Room,
@@ -159,10 +159,10 @@ pub enum Step {
     /// Stop, and leave the files as they are.
     StayOut(Obstacle),
     /// Durably save this note.
-    Save(Note),
+    Save(RepairNote),
     Propose(Proposal),
     /// Move the old files aside, and then durably save this note.
-    MoveAside(Note),
+    MoveAside(RepairNote),
     /// Create a log as `member_id`, and start raft.
     Join {
         member_id: MemberId,
@@ -249,7 +249,7 @@ impl Replacement {
     }
 }
 
-impl Note {
+impl RepairNote {
     pub fn at(&self, stage: Stage) -> Self {
         Self { pending: self.pending.clone().map(|pending| Replacement { stage, ..pending }), ..*self }
     }
@@ -263,7 +263,9 @@ pub fn next_step(local: &Local, survey: &Survey) -> Step {
             Stage::Removing => remove(local, note, replacement, survey),
             Stage::Moving => Ok(Step::MoveAside(note.at(Stage::Joining))),
             // The new member has run, and has lost its data too. Its repair is another one.
-            Stage::Joining if local.remains != Remains::Nothing => Ok(Step::Save(Note { pending: None, ..*note })),
+            Stage::Joining if local.remains != Remains::Nothing => {
+                Ok(Step::Save(RepairNote { pending: None, ..*note }))
+            }
             Stage::Joining => join(local, replacement, survey),
         },
     };
@@ -329,7 +331,7 @@ fn begin(local: &Local, survey: &Survey) -> Result<Step, Obstacle> {
     // Old files go to the folder `before-repair-<time>`. A rebuild in the same second has already used that name.
     let is_name_taken = rebuild.is_some_and(|rebuild| rebuild.began_unix_seconds == local.unix_seconds);
     let began_unix_seconds = local.unix_seconds + u64::from(is_name_taken);
-    Ok(Step::Save(Note { began_unix_seconds, pending: Some(replacement), is_rebuild: false }))
+    Ok(Step::Save(RepairNote { began_unix_seconds, pending: Some(replacement), is_rebuild: false }))
 }
 
 /// The id that must be out of the cluster before these files are moved. That is the id of `listed`, the entry at this
@@ -376,7 +378,7 @@ fn list_for<'a>(replacement: &Replacement, survey: &'a Survey) -> Result<&'a Pee
     if has_changed && !has_seat { Err(Obstacle::ClusterHasChanged) } else { Ok(cluster) }
 }
 
-fn remove(local: &Local, note: &Note, replacement: &Replacement, survey: &Survey) -> Result<Step, Obstacle> {
+fn remove(local: &Local, note: &RepairNote, replacement: &Replacement, survey: &Survey) -> Result<Step, Obstacle> {
     let cluster = list_for(replacement, survey)?;
     let Some(old) = cluster.member(replacement.old_id) else {
         return Ok(Step::Save(note.at(Stage::Moving)));

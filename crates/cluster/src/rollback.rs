@@ -24,7 +24,7 @@ use crate::verdict::{LATE_CALLS_TIME, PeerPort};
 
 /// What a member keeps on disk from the moment when it finds that its disk is an older copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Note {
+pub enum RollbackNote {
     /// The member stays out of raft. `reason` says what it has found, for the operator.
     Waiting {
         ticket: Ticket,

@@ -2,7 +2,7 @@
 //! a crash.
 
 use kvorum_cluster::lost_majority::{Census, Veto};
-use kvorum_cluster::repair::Note;
+use kvorum_cluster::repair::RepairNote;
 use kvorum_cluster::survey::Resumption;
 use kvorum_disk::directory::aside;
 use kvorum_disk::{DiskError, Marker, MemberFiles};
@@ -16,11 +16,11 @@ pub enum Change {
     /// founder that restarts while it waits for the cluster's data could found the cluster again, together with a
     /// member that has lost its disk. The member removes the file once it serves.
     NoteCluster,
-    SaveRepair(Note),
+    SaveRepair(RepairNote),
     /// Moves the damaged database aside, so that the log rebuilds it, and then saves the note.
-    MoveDatabase(Note),
+    MoveDatabase(RepairNote),
     /// Moves all files of the member aside, and then saves the note.
-    MoveMember(Note),
+    MoveMember(RepairNote),
     /// Lets a member on an older copy of its disk run again.
     Resume(Resumption),
     /// Copies all files of the member. A failure ends the request.

@@ -1,24 +1,25 @@
 //! The notes that a member leaves in marker files: about a repair, about lost data, and about its cluster.
 
+use kvorum_cluster::repair::RepairNote;
+use kvorum_cluster::rollback::RollbackNote;
 use kvorum_cluster::survey::{Resumption, Ticket};
-use kvorum_cluster::{repair, rollback};
 use kvorum_disk::{DiskError, Marker, MemberFiles, Stored};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The record of the member's last repair. A damaged record counts as missing.
-pub fn repair(files: &MemberFiles) -> Result<Option<repair::Note>, DiskError> {
+pub fn repair(files: &MemberFiles) -> Result<Option<RepairNote>, DiskError> {
     Ok(read_json(files, Marker::Repair)?.intact())
 }
 
-pub fn save_repair(files: &MemberFiles, note: &repair::Note) -> Result<(), DiskError> {
+pub fn save_repair(files: &MemberFiles, note: &RepairNote) -> Result<(), DiskError> {
     write_json(files, Marker::Repair, note)
 }
 
 /// Records that no repair is pending, because the member has a usable log.
 pub fn finish_repair(files: &MemberFiles) -> Result<(), DiskError> {
     let pending = repair(files)?.filter(|note| note.pending.is_some());
-    pending.map_or(Ok(()), |note| save_repair(files, &repair::Note { pending: None, ..note }))
+    pending.map_or(Ok(()), |note| save_repair(files, &RepairNote { pending: None, ..note }))
 }
 
 /// The reason why an earlier run has found these data to be wrong, if it has.
@@ -40,9 +41,9 @@ pub fn save_data_loss(files: &MemberFiles, reason: &str) -> Result<(), DiskError
 
 /// Whether the disk is an older copy, or was one. If the note is damaged, and the data are marked as lost, they still
 /// count as an older copy, and get the ticket `spare`.
-pub fn rollback(files: &MemberFiles, spare: Ticket) -> Result<Option<rollback::Note>, DiskError> {
+pub fn rollback(files: &MemberFiles, spare: Ticket) -> Result<Option<RollbackNote>, DiskError> {
     Ok(match read_json(files, Marker::Rollback)? {
-        Stored::Damaged => data_loss(files)?.map(|reason| rollback::Note::Waiting { ticket: spare, reason }),
+        Stored::Damaged => data_loss(files)?.map(|reason| RollbackNote::Waiting { ticket: spare, reason }),
         stored => stored.intact(),
     })
 }
@@ -50,7 +51,7 @@ pub fn rollback(files: &MemberFiles, spare: Ticket) -> Result<Option<rollback::N
 /// Records that the disk is an older copy. The caller must then [save the loss](save_data_loss), even after an error.
 /// In the other order, a crash would keep the member out for good.
 pub fn save_older_copy(files: &MemberFiles, ticket: Ticket, reason: &str) -> Result<(), DiskError> {
-    let note = rollback::Note::Waiting { ticket, reason: reason.to_owned() };
+    let note = RollbackNote::Waiting { ticket, reason: reason.to_owned() };
     // A full disk still takes an empty file, which is enough for a later start.
     write_json(files, Marker::Rollback, &note).inspect_err(|_| drop(files.create_empty(Marker::Rollback)))
 }
@@ -58,7 +59,7 @@ pub fn save_older_copy(files: &MemberFiles, ticket: Ticket, reason: &str) -> Res
 /// The conditions on which the member has last returned from an older copy of its disk.
 pub fn resumption(files: &MemberFiles) -> Result<Option<Resumption>, DiskError> {
     Ok(match read_json(files, Marker::Rollback)? {
-        Stored::Intact(rollback::Note::Resumed(resumption)) => Some(resumption),
+        Stored::Intact(RollbackNote::Resumed(resumption)) => Some(resumption),
         _ => None,
     })
 }
@@ -66,7 +67,7 @@ pub fn resumption(files: &MemberFiles) -> Result<Option<Resumption>, DiskError> 
 /// Lets later starts use the data, on these conditions. After a crash in between, the member waits again.
 pub fn save_resumption(files: &MemberFiles, resumption: &Resumption) -> Result<(), DiskError> {
     files.remove(Marker::DataLoss)?;
-    write_json(files, Marker::Rollback, &rollback::Note::Resumed(resumption.clone()))
+    write_json(files, Marker::Rollback, &RollbackNote::Resumed(resumption.clone()))
 }
 
 /// Removes the notes of lost data, for a member that forces a new cluster.

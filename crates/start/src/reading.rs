@@ -7,8 +7,8 @@ use std::fmt::Display;
 use kvorum_api::{HistoryName, LogIndex, MemberId, Position};
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::bootstrap::ClusterState;
-use kvorum_cluster::repair::{self, FileIdentity, Room, Stage};
-use kvorum_cluster::rollback;
+use kvorum_cluster::repair::{FileIdentity, RepairNote, Room, Stage};
+use kvorum_cluster::rollback::RollbackNote;
 use kvorum_cluster::survey::{Standing, Ticket};
 use kvorum_cluster::verdict::Data;
 use kvorum_disk::directory::log_id::Marks;
@@ -77,7 +77,7 @@ pub enum Rebuild {
 /// What is cheap to read, and what an operator may change at any time.
 #[derive(Clone, Debug, Default)]
 pub struct Notes {
-    pub repair: Option<repair::Note>,
+    pub repair: Option<RepairNote>,
     pub recover_request: Option<RecoverRequest>,
     /// The file `cluster-exists`, which counts only with `--auto-repair`.
     pub has_met_cluster: bool,
@@ -180,7 +180,7 @@ fn examine(files: &MemberFiles, settings: &Settings, database: &mut impl Databas
 
     // A member whose disk is an older copy needs its log to compare it with the others'.
     let waiting = match notes::rollback(files, Ticket(settings.nonce))? {
-        Some(rollback::Note::Waiting { ticket, reason }) if !settings.flags.is_forced => Some((ticket, reason)),
+        Some(RollbackNote::Waiting { ticket, reason }) if !settings.flags.is_forced => Some((ticket, reason)),
         _ => None,
     };
     let Some((ticket, reason)) = waiting else {

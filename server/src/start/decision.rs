@@ -11,7 +11,7 @@ use kvorum_base::clock::{ExactTime, MemberTime};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan};
-use kvorum_cluster::repair::{Note, Stage};
+use kvorum_cluster::repair::{RepairNote, Stage};
 use kvorum_config::Config;
 use kvorum_disk::directory::aside;
 use kvorum_disk::{MemberFiles, RealFileSystem, create_durable_directories};
@@ -236,7 +236,7 @@ fn log_change(change: &Change, loss: &str, data_dir: &Path) {
             path = %aside::folder(data_dir, note.began_unix_seconds).display(),
             "repairing this member: moved its damaged database aside, and rebuilding it from the log"
         ),
-        Change::SaveRepair(Note { pending: Some(replacement), .. }) if replacement.stage == Stage::Removing => {
+        Change::SaveRepair(RepairNote { pending: Some(replacement), .. }) if replacement.stage == Stage::Removing => {
             tracing::warn!(
                 error_without_repair = loss,
                 old_member_id = %to_hex(replacement.old_id),

@@ -46,7 +46,7 @@ fn local() -> Local {
     }
 }
 
-fn begun(local: &Local, survey: &Survey) -> Note {
+fn begun(local: &Local, survey: &Survey) -> RepairNote {
     let Step::Save(note) = next_step(local, survey) else { panic!("{:?}", next_step(local, survey)) };
     note
 }
@@ -130,7 +130,7 @@ fn no_repair_begins_that_could_cost_the_quorum_or_get_stuck() {
         Obstacle::FilesOfOtherMember(member(1))
     );
     fn after_repair(local: &mut Local, is_rebuild: bool) {
-        local.note = Some(Note { began_unix_seconds: local.unix_seconds - 1, pending: None, is_rebuild });
+        local.note = Some(RepairNote { began_unix_seconds: local.unix_seconds - 1, pending: None, is_rebuild });
     }
     assert_eq!(obstacle(|local, _| after_repair(local, false)), Obstacle::TooSoon);
     assert_eq!(obstacle(|local, _| after_repair(local, true)), Obstacle::TooSoon);
@@ -262,7 +262,7 @@ fn the_note_of_release_0_2_keeps_its_format() {
         r#""old_id":1,"new_id":4,"peer_urls":["http://m1:2380"],"other_urls":["http://m2:2380"]},"is_rebuild":false}"#,
     );
     for stored in ["Removing", "Moving", "Joining"].map(|stage| stored.replace("STAGE", stage)) {
-        let note: Note = serde_json::from_str(&stored).expect("the note is read");
+        let note: RepairNote = serde_json::from_str(&stored).expect("the note is read");
         assert_eq!(serde_json::to_string(&note).expect("the note is written"), stored);
     }
 }
@@ -305,7 +305,7 @@ fn damage_to_the_files_of_the_new_member_ends_the_repair() {
 #[test]
 fn an_old_log_that_a_rebuild_has_revealed_is_repaired_on_the_same_day() {
     let origin = FileIdentity { owner: Some((CLUSTER_ID, OWN)), members: [OWN].into(), ..FileIdentity::default() };
-    let note = Some(Note { began_unix_seconds: local().unix_seconds, pending: None, is_rebuild: true });
+    let note = Some(RepairNote { began_unix_seconds: local().unix_seconds, pending: None, is_rebuild: true });
     let local = Local { remains: Remains::Files(origin), note, ..local() };
     assert_eq!(begun(&local, &three()).began_unix_seconds, local.unix_seconds + 1);
 }

@@ -226,7 +226,7 @@ fn the_note_of_release_0_2_keeps_its_format() {
         r#"{"Waiting":{"ticket":7,"reason":"an older copy"}}"#,
         r#"{"Resumed":{"tickets":[7,8],"term":5,"newest":{"index":20,"term":3},"lost_until":30}}"#,
     ] {
-        let note: Note = serde_json::from_str(stored).expect("the note is read");
+        let note: RollbackNote = serde_json::from_str(stored).expect("the note is read");
         assert_eq!(serde_json::to_string(&note).expect("the note is written"), stored);
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use kvorum_base::clock::MemberTime;
 use kvorum_cluster::bootstrap::BootstrapPlan;
-use kvorum_cluster::repair::{self, Local, Note, Obstacle, Remains, Stage, Step};
+use kvorum_cluster::repair::{self, Local, Obstacle, Remains, RepairNote, Stage, Step};
 use kvorum_cluster::rollback;
 use kvorum_cluster::verdict::LATE_CALLS_TIME;
 
@@ -71,7 +71,7 @@ impl Start {
                 .to_owned(),
             Err(obstacle) => obstacle.to_string(),
             Ok(()) => {
-                let note = Note { began_unix_seconds: self.notes.unix_seconds, pending: None, is_rebuild: true };
+                let note = RepairNote { began_unix_seconds: self.notes.unix_seconds, pending: None, is_rebuild: true };
                 return Some(Action::Change(Change::MoveDatabase(note)));
             }
         };
@@ -121,7 +121,7 @@ impl Start {
 
     /// Continues the repair of `note` on the member's own volume, if that has just been mounted over the empty folder
     /// in which the repair began. A restart from the volume would end for good once the old id is removed.
-    pub(super) fn carry_repair_over(&mut self, note: &Note, mounted: &Contents) -> Option<Action> {
+    pub(super) fn carry_repair_over(&mut self, note: &RepairNote, mounted: &Contents) -> Option<Action> {
         let (Some(pending), Contents::Sound(data)) = (&note.pending, mounted) else { return None };
         if (data.cluster_id, data.member_id) != (pending.cluster_id, pending.old_id) {
             return None;

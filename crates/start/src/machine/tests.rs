@@ -6,7 +6,7 @@ mod replacement;
 mod scene;
 
 use kvorum_api::HistoryName;
-use kvorum_cluster::repair::Note;
+use kvorum_cluster::repair::RepairNote;
 use kvorum_cluster::survey::Standing;
 use kvorum_cluster::verdict::Answer;
 
@@ -33,7 +33,7 @@ fn damage_is_refused_rebuilt_or_replaced() {
 
 #[test]
 fn a_database_is_rebuilt_only_once_a_day() {
-    let note = Some(Note { began_unix_seconds: 0, pending: None, is_rebuild: true });
+    let note = Some(RepairNote { began_unix_seconds: 0, pending: None, is_rebuild: true });
     assert_eq!(Scene { note, ..Scene::new(damaged(Rebuild::Possible)).with_auto_repair() }.outcome(), None);
 }
 

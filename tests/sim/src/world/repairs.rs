@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kvorum_api::{LogIndex, MemberId, raftpb};
 use kvorum_cluster::StartupDisk;
 use kvorum_cluster::reconfiguration::remove_change;
-use kvorum_cluster::repair::{self, Note, Proposal, Replacement, Stage};
+use kvorum_cluster::repair::{self, Proposal, RepairNote, Replacement, Stage};
 use kvorum_cluster::successor::promotes_itself;
 use kvorum_cluster::survey::Survey;
 use kvorum_history::Violation;
@@ -86,7 +86,9 @@ impl World {
                 let text = format!("member {:x} gives up its files: {change:?}", self.machines[machine].id);
                 return Err(Violation::new("the only good copy stays", text));
             }
-            Change::SaveRepair(Note { pending: Some(replacement), .. }) if replacement.stage == Stage::Removing => {
+            Change::SaveRepair(RepairNote { pending: Some(replacement), .. })
+                if replacement.stage == Stage::Removing =>
+            {
                 if self.has(Bug::OldIdReused) {
                     return self.join_under_old_id(machine);
                 }

@@ -6,7 +6,7 @@ use kvorum_api::MemberId;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::bootstrap::{BootstrapError, BootstrapPlan, ClusterState};
 use kvorum_cluster::reconfiguration::majority;
-use kvorum_cluster::repair::{FileIdentity, Note};
+use kvorum_cluster::repair::{FileIdentity, RepairNote};
 use kvorum_cluster::survey::{Standing, Witness};
 use kvorum_cluster::verdict::{Answer, Flags};
 use kvorum_store::Member;
@@ -41,7 +41,7 @@ pub struct Scene {
     pub flags: Flags,
     /// The contents of the disk, each from this millisecond on.
     pub disk: Vec<(u64, Contents)>,
-    pub note: Option<Note>,
+    pub note: Option<RepairNote>,
     pub recover_request: Option<RecoverRequest>,
     /// The other members that answer, and from which millisecond on they have a quorum.
     pub running: Vec<u64>,
@@ -156,7 +156,7 @@ impl Scene {
         Some(action)
     }
 
-    pub fn mount(&mut self, contents: Contents, note: Option<Note>) {
+    pub fn mount(&mut self, contents: Contents, note: Option<RepairNote>) {
         (self.disk, self.note, self.has_late_log) = (vec![(0, contents)], note, true);
     }
 
