@@ -135,10 +135,10 @@ pub enum Objection {
     OtherHistory { leader: MemberId, own: HistoryName, other: HistoryName },
 }
 
-/// A member and its cluster have gone separate ways, so that each may have writes that the other lacks.
+/// A member's data have diverged from its cluster's, so each may have writes that the other lacks.
 #[derive(Debug)]
 pub struct Divergence {
-    /// Where the cluster answers, if the member's own list does not lead there.
+    /// Peer URLs of the real cluster, for a member that ran alone and so lacks them in its member list.
     pub unlisted_peer_urls: Vec<String>,
 }
 

@@ -37,7 +37,7 @@ pub(super) enum BitnamiError {
     Snapshot(String),
 }
 
-/// What Bitnami's variables ask for, beyond what flags can say.
+/// Root's password from Bitnami's variables, and the conditions that those variables set for a start.
 #[derive(Default)]
 pub(super) struct Demands {
     pub root_password: Option<Password>,

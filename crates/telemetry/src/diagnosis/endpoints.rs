@@ -1,4 +1,4 @@
-//! Endpoints of the caller to which it has no connection.
+//! Findings about the `--endpoints` to which `kvorumctl why` cannot connect.
 
 use kvorum_api::kvorumpb::{FailureKind, SilentEndpoint};
 
@@ -35,13 +35,13 @@ fn unreachable(cluster: &Cluster, silent: &SilentEndpoint, others: &[&SilentEndp
         summary += &format!(" This also concerns {}.", listed(&endpoints));
     }
 
-    // An endpoint that has timed out may only have been slower than the others.
+    // A timeout is only a notice, because the endpoint may just be slower than the other endpoints.
     let severity = warning_if(!matches!(silent.kind(), FailureKind::TimedOut | FailureKind::Silent));
     let subject = owner.map_or(Subject::Cluster, Member::subject);
     let finding =
         Finding::new(severity, Cause::UnreachableEndpoint, subject, summary).with_topic(silent.kind().as_str_name());
 
-    // A port that refuses a handshake shows that its member runs, so that member's absence does not explain it.
+    // A failed handshake proves that a server listens there. Report it even if the member counts as unreachable.
     match silent.kind() {
         FailureKind::Tls => finding.independent_if(true).with_advice(
             "A server runs there, but one side does not accept the other's certificate. Compare this tool's --cacert \

@@ -34,7 +34,7 @@ pub fn steps(parts: &[&str]) -> String {
     }
 }
 
-/// The beginning of an error that another process has worded. It ends before the steps that the error proposes.
+/// Shortens an error message to its first sentence, and to at most `words_max` words.
 pub fn excerpt(error: &str, words_max: usize) -> String {
     let error = first_sentence(error);
     match error.match_indices(' ').nth(words_max - 1) {

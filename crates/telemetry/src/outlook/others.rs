@@ -65,7 +65,7 @@ impl Others {
         let id = MemberId(error.member_id);
         let text: String = error.error.chars().take(LAST_ERROR_CHARACTERS_MAX).collect();
 
-        // A refused restart repeats the error that the member has saved, but no longer knows its kind.
+        // A restarted member sends the same error from its `data-loss` file, but without `has_other_history`.
         let earlier = self.last_errors.get(&id).map(|(earlier, _)| earlier).filter(|earlier| earlier.error == text);
         let has_other_history = error.has_other_history || earlier.is_some_and(|earlier| earlier.has_other_history);
         self.last_errors.insert(id, (LastError { error: text, has_other_history, ..*error }, now));
