@@ -183,10 +183,11 @@ pub struct Proposal {
 pub enum Obstacle {
     #[error("no other member answers that has a working quorum")]
     NoQuorum,
-    #[error("the quorum needs {needed} healthy voters besides this member, and has {healthy}")]
-    TooFewVoters { needed: usize, healthy: usize },
-    #[error("{0} is down or has not caught up, so too few voters are known to have the latest writes")]
-    LaggingVoter(Member),
+    #[error(
+        "the quorum needs {needed} healthy voters besides this member, and has {healthy}{}",
+        .unfit.iter().map(|voter| format!(". {voter} is down, damaged or has not caught up")).collect::<String>()
+    )]
+    TooFewVoters { needed: usize, healthy: usize, unfit: Vec<Member> },
     #[error(
         "the cluster has no member with this --name at these peer URLs. If its list has other URLs for this member, \
          correct them or the flags. If this member was removed, add it with `kvorumctl member add`"
@@ -409,10 +410,12 @@ fn join(local: &Local, replacement: &Replacement, survey: &Survey) -> Result<Ste
 
 /// Joins as `listed`, which is not known to have run.
 fn join_as(cluster: &PeerMembers, listed: &Member, survey: &Survey) -> Result<Step, Obstacle> {
-    match survey.lagging_voters(cluster, listed).pop() {
-        Some(voter) => Err(Obstacle::LaggingVoter(voter)),
-        None => Ok(Step::Join { member_id: listed.id, cluster: cluster.clone() }),
+    let unfit = survey.lagging_voters(cluster, listed);
+    if unfit.is_empty() {
+        return Ok(Step::Join { member_id: listed.id, cluster: cluster.clone() });
     }
+    let voters = cluster.voters().count();
+    Err(Obstacle::TooFewVoters { needed: majority(voters), healthy: voters - 1 - unfit.len(), unfit })
 }
 
 /// The proposal with which the learner `id` of the cluster `cluster_id` becomes a voter. The learner must have applied
@@ -501,8 +504,10 @@ fn check_learners(local: &Local, cluster: &PeerMembers, own: MemberId) -> Result
 }
 
 fn require_voters(cluster: &PeerMembers, own: MemberId, needed: usize, survey: &Survey) -> Result<(), Obstacle> {
-    let healthy = survey.healthy_voters(cluster).filter(|voter| voter.id != own).count();
-    if healthy < needed { Err(Obstacle::TooFewVoters { needed, healthy }) } else { Ok(()) }
+    let others = cluster.voters().filter(|voter| voter.id != own).cloned();
+    let (fit, unfit): (Vec<Member>, _) =
+        others.partition(|voter| survey.healthy_voters(cluster).any(|healthy| healthy.id == voter.id));
+    if fit.len() < needed { Err(Obstacle::TooFewVoters { needed, healthy: fit.len(), unfit }) } else { Ok(()) }
 }
 
 fn propose(cluster: &PeerMembers, survey: &Survey, change: raftpb::ConfChange) -> Result<Proposal, Obstacle> {

@@ -77,10 +77,8 @@ pub enum Pending {
     Witnesses(Vec<Member>),
     /// The caller must propose this publication, and ask again.
     Publication(Publication),
-    /// No member of the cluster answers.
+    /// The cluster exists, as the flags or an earlier answer say, but none of its members answers.
     Cluster,
-    /// This member is the only founder, and has seen that its cluster has further members. None of them answers now.
-    KnownCluster,
     /// Members of another cluster answer at so many of this cluster's addresses that the remaining voters are no
     /// majority. This happens while members are restored in place, one by one.
     Majority,
@@ -111,12 +109,9 @@ pub enum Objection {
     Archive(Archived),
     /// The cluster was founded while the backup archive did not answer, and lacks the data that the archive has.
     LateArchive(Archived),
-    /// The member runs as a cluster of its own, but the cluster that answers at `url` still counts on it as `member`.
-    /// That entry has this member's id, or one of its peer URLs together with the same name or cluster id.
-    FormerCluster { url: String, member: Member, cluster_id: u64 },
-    /// The member runs as a cluster of its own, but a member that its data do not know connects with the same cluster
-    /// id.
-    CalledByFormerCluster(Caller),
+    /// The member runs as a cluster of its own, but a cluster that has a member at `peer_urls` (separated by commas)
+    /// still counts on it under `own_id`.
+    FormerCluster { cluster_id: u64, peer_urls: String, own_id: MemberId },
     /// The flags describe the given member of the cluster, but the data directory belongs to a different member.
     DataOfOtherMember(Member),
     /// The data were written by etcd, and list this member at a peer URL that does not lead to this process.
@@ -147,8 +142,7 @@ impl Verdict {
         let Self::StayOut(objection) = self else { return None };
         let unlisted_peer_urls = match objection {
             Objection::LeaderLacksEntry { .. } | Objection::OtherHistory { .. } => Vec::new(),
-            Objection::FormerCluster { url, .. } => vec![url.clone()],
-            Objection::CalledByFormerCluster(caller) => caller.peer_urls.split(',').map(str::to_owned).collect(),
+            Objection::FormerCluster { peer_urls, .. } => peer_urls.split(',').map(str::to_owned).collect(),
             _ => return None,
         };
         Some(Divergence { unlisted_peer_urls })
@@ -157,14 +151,11 @@ impl Verdict {
     /// Whether the verdict must be saved, because a restart on the same disk could serve wrong data before the evidence
     /// arrives again. The member then leaves a note on disk that makes later starts fail.
     pub fn must_outlast_restart(&self) -> bool {
-        match self {
-            Self::Replace(loss) => matches!(loss, Loss::EndOfLog { .. }),
-            Self::StayOut(objection) => matches!(
-                objection,
-                Objection::FormerCluster { .. } | Objection::CalledByFormerCluster(_) | Objection::LateArchive(_)
-            ),
-            _ => false,
-        }
+        matches!(
+            self,
+            Self::Replace(Loss::EndOfLog { .. })
+                | Self::StayOut(Objection::FormerCluster { .. } | Objection::LateArchive(_))
+        )
     }
 }
 
@@ -405,7 +396,7 @@ fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option
     let listed = evidence.clusters().find_map(|(url, cluster)| {
         let is_own = |member: &&Member| is_same_member(flags, (data.cluster_id, own.id), cluster, member);
         let member = cluster.members.iter().find(is_own).filter(|_| is_ahead(cluster, flags, data, running))?;
-        Some(Objection::FormerCluster { url: url.to_owned(), member: member.clone(), cluster_id: cluster.cluster_id })
+        Some(Objection::FormerCluster { cluster_id: cluster.cluster_id, peer_urls: url.to_owned(), own_id: member.id })
     });
 
     // An unknown member that connects here also counts without its member list. That list cannot be fetched if the
@@ -413,7 +404,8 @@ fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option
     listed.or_else(|| {
         let caller =
             evidence.unknown_members().next().filter(|_| running.is_original() && running.knows_all_members)?;
-        Some(Objection::CalledByFormerCluster(caller.clone()))
+        let peer_urls = caller.peer_urls.clone();
+        Some(Objection::FormerCluster { cluster_id: caller.cluster_id, peer_urls, own_id: own.id })
     })
 }
 

@@ -96,7 +96,8 @@ fn a_voter_that_an_operator_has_added_during_the_repair_waits_for_a_lagging_one(
     assert!(matches!(next_step(&local, &survey), Step::Join { member_id: MemberId(9), .. }));
 
     survey.0.last_entry().expect("it answers").get_mut().is_current = false;
-    assert_eq!(next_step(&local, &survey), Step::Wait(Obstacle::LaggingVoter(member(3))));
+    let too_few = Obstacle::TooFewVoters { needed: 2, healthy: 1, unfit: vec![member(3)] };
+    assert_eq!(next_step(&local, &survey), Step::Wait(too_few));
 }
 
 #[test]
@@ -116,12 +117,13 @@ fn no_repair_begins_that_could_cost_the_quorum_or_get_stuck() {
             step => panic!("{step:?}"),
         }
     };
-    let too_few = Obstacle::TooFewVoters { needed: 2, healthy: 1 };
+    let without = |unfit| Obstacle::TooFewVoters { needed: 2, healthy: 1, unfit: vec![unfit] };
     assert_eq!(obstacle(|_, survey| survey.0.clear()), Obstacle::NoQuorum);
-    assert_eq!(obstacle(|_, survey| drop(survey.0.pop_last())), too_few);
-    assert_eq!(obstacle(|_, survey| third(survey).is_damaged = true), too_few);
-    let with_new_voter = survey_of(&[member(1), member(2), Member { name: String::new(), ..member(3) }]);
-    assert_eq!(next_step(&local(), &with_new_voter), Step::Wait(too_few));
+    assert_eq!(obstacle(|_, survey| drop(survey.0.pop_last())), without(member(3)));
+    assert_eq!(obstacle(|_, survey| third(survey).is_damaged = true), without(member(3)));
+    let new_voter = Member { name: String::new(), ..member(3) };
+    let with_new_voter = survey_of(&[member(1), member(2), new_voter.clone()]);
+    assert_eq!(next_step(&local(), &with_new_voter), Step::Wait(without(new_voter)));
     assert_eq!(obstacle(|_, survey| third(survey).connected = [OWN].into()), Obstacle::RunsElsewhere(member(1)));
     assert_eq!(obstacle(|local, _| local.reached_as.clear()), Obstacle::NotReached(member(1)));
     assert_eq!(obstacle(|local, _| local.flags.name = "other".to_owned()), Obstacle::NotListed);

@@ -61,13 +61,12 @@ impl Subject<'_> {
                 self.data_dir, publication.recipient
             ),
             Pending::Cluster => {
-                format!("data directory {} is empty, and no member of the cluster answers", self.data_dir)
+                let way_out = match self.evidence.flags.intent {
+                    Intent::Found(_) => ". To found a new one, delete the file `cluster-exists` there, and restart",
+                    _ => "",
+                };
+                format!("data directory {} is empty, and no member of the cluster answers{way_out}", self.data_dir)
             }
-            Pending::KnownCluster => format!(
-                "data directory {} is empty, but this member has seen that its cluster exists, and waits for the other \
-                 members. To found a new cluster instead, delete the file `cluster-exists` there, and restart it",
-                self.data_dir
-            ),
             Pending::Majority => self.no_majority(),
         }
     }
@@ -151,18 +150,14 @@ impl Subject<'_> {
                  new cluster instead, delete the file data-loss in {}",
                 self.member_dir()
             ),
-            Objection::FormerCluster { url, member, cluster_id } => format!(
-                "data loss: this member ran as a cluster of its own, but it is the member {member} of cluster {}, \
-                 which answers at {url}. {}",
+            Objection::FormerCluster { cluster_id, peer_urls, own_id } => format!(
+                "data loss: this member ran as a cluster of its own, but it belongs to cluster {}, which has another \
+                 member at {peer_urls}. If {} was emptied or replaced by an old copy, move it away and keep it, \
+                 because writes that clients sent here are only there. Then {}. If it has the data that you want, as \
+                 after a restore, stop the other cluster instead, and start this member once with --force-new-cluster",
                 to_hex(*cluster_id),
-                self.rejoin_or_force(member.id)
-            ),
-            Objection::CalledByFormerCluster(caller) => format!(
-                "data loss: this member ran as a cluster of its own, but cluster {own_cluster} has a member {} ({}), \
-                 which connects here. {}",
-                to_hex(caller.member_id),
-                caller.peer_urls,
-                self.rejoin_or_force(self.data.member_id)
+                self.member_dir(),
+                replace_member(*own_id)
             ),
             Objection::DataOfOtherMember(configured) => format!(
                 "data directory {data_dir} belongs to the member {}, but the flags are those of {configured}. Wrong \
@@ -216,18 +211,6 @@ impl Subject<'_> {
                 self.member(*leader)
             ),
         }
-    }
-
-    /// The operator's two options for a member that ran as a cluster of its own: rejoin its real cluster, or force a
-    /// new one. `id` is the member's id in the real cluster.
-    fn rejoin_or_force(&self, id: MemberId) -> String {
-        format!(
-            "If {} was emptied or replaced by an old copy, move it away and keep it, because writes that clients sent \
-             here are only there. Then {}. If it has the data that you want, as after a restore, stop the other \
-             cluster instead, and start this member once with --force-new-cluster",
-            self.member_dir(),
-            replace_member(id)
-        )
     }
 
     fn no_majority(&self) -> String {

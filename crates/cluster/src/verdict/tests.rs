@@ -269,7 +269,7 @@ fn a_cluster_that_was_seen_is_founded_again_only_when_all_founders_are_empty() {
 fn with_auto_repair_the_only_founder_waits_for_a_cluster_that_it_has_seen_but_not_for_another() {
     let renamed = Member { id: MemberId(7), name: "other".to_owned(), ..started(1) };
     for (answer, expected) in [
-        (list(OWN, &[started(1), started(2)]), Verdict::Wait(Pending::KnownCluster)),
+        (list(OWN, &[started(1), started(2)]), Verdict::Wait(Pending::Cluster)),
         (list(OTHER, &[renamed, started(2)]), Verdict::Found),
         (list(OTHER, &[]), Verdict::Found),
         (Answer::Repairing, Verdict::Found),

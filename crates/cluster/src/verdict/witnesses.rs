@@ -115,7 +115,7 @@ pub(super) fn wait_for_silent_founders(evidence: &Evidence, founding: &Founding)
     if silent.is_empty() {
         // The only founder can have heard of its cluster only from members that were added later.
         return (repairs_itself && founding.others.is_empty() && evidence.has_met_cluster)
-            .then_some(Verdict::Wait(Pending::KnownCluster));
+            .then_some(Verdict::Wait(Pending::Cluster));
     }
 
     let founders = founding.others.len() + 1;
