@@ -45,8 +45,8 @@ pub struct Standing {
     pub committed: Position,
     /// How far it knows each member to have stored the log.
     pub confirmed: BTreeMap<MemberId, LogIndex>,
-    /// Where its latest terms began. Each row has the term, its first index, its nonce and the previous term.
-    pub terms: Vec<[u64; 4]>,
+    /// Where its latest terms began.
+    pub terms: Vec<TermStart>,
     /// The last committed entry of its latest terms. These come from its log, so they are known even if a crash has
     /// lost the record of where the next term began.
     pub term_ends: Vec<Position>,
@@ -56,6 +56,28 @@ pub struct Standing {
     pub ticket: Option<Ticket>,
     /// The conditions on which the member has last returned from an older copy.
     pub resumption: Option<Resumption>,
+}
+
+/// Where a term began in the log. Members exchange it as an array of four numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "[u64; 4]", into = "[u64; 4]")]
+pub struct TermStart {
+    term: Term,
+    first_index: LogIndex,
+    nonce: u64,
+    previous_term: Term,
+}
+
+impl From<[u64; 4]> for TermStart {
+    fn from([term, first_index, nonce, previous_term]: [u64; 4]) -> Self {
+        Self { term: Term(term), first_index: LogIndex(first_index), nonce, previous_term: Term(previous_term) }
+    }
+}
+
+impl From<TermStart> for [u64; 4] {
+    fn from(start: TermStart) -> Self {
+        [start.term.0, start.first_index.0, start.nonce, start.previous_term.0]
+    }
 }
 
 /// A random number that a member draws when it finds that its disk is an older copy. It tells that occasion from any
@@ -99,7 +121,7 @@ impl Standing {
     /// The part of a member's standing that its record of the history gives.
     pub fn of_history(member_id: MemberId, history: &raftpb::History) -> Self {
         let confirmed = history.confirmations.iter().map(|row| (MemberId(row.member_id()), LogIndex(row.index())));
-        let terms = history.terms.iter().map(|row| [row.term(), row.index(), row.nonce(), row.previous_term()]);
+        let terms = history.terms.iter().map(|row| [row.term(), row.index(), row.nonce(), row.previous_term()].into());
         Self { member_id, confirmed: confirmed.collect(), terms: terms.collect(), ..Self::default() }
     }
 
@@ -124,8 +146,8 @@ impl Standing {
     /// `other`. They prove nothing about a term that etcd has led, or that is too old to be remembered.
     pub fn has_entries_of(&self, other: &Self) -> bool {
         let Position { index, term } = other.committed;
-        let shares_term = other.terms.iter().any(|row @ [begun, ..]| *begun == term.0 && self.terms.contains(row));
-        let ended_later = self.terms.iter().any(|[_, first, _, previous]| *previous == term.0 && *first > index.0);
+        let shares_term = other.terms.iter().any(|start| start.term == term && self.terms.contains(start));
+        let ended_later = self.terms.iter().any(|next| next.previous_term == term && next.first_index > index);
         let reaches_entry = |end: &Position| end.term == term && end.index >= index;
         shares_term && (ended_later || reaches_entry(&self.committed) || self.term_ends.iter().any(reaches_entry))
     }
@@ -140,11 +162,11 @@ impl Standing {
 
     /// Whether the member knows where its current term began.
     pub fn knows_own_term(&self) -> bool {
-        self.terms.iter().any(|[term, ..]| *term == self.term.0)
+        self.terms.iter().any(|start| start.term == self.term)
     }
 
     fn term_starts(&self) -> raftpb::History {
-        let rows = self.terms.iter().map(|row| row.map(Some));
+        let rows = self.terms.iter().map(|start| <[u64; 4]>::from(*start).map(Some));
         let terms =
             rows.map(|[term, index, nonce, previous_term]| raftpb::TermStart { term, index, nonce, previous_term });
         raftpb::History { terms: terms.collect(), ..raftpb::History::default() }

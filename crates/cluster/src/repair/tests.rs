@@ -204,11 +204,11 @@ fn a_repair_does_not_join_a_cluster_that_was_forced_anew_since_it_began() {
 #[test]
 fn damaged_files_stay_if_the_quorum_went_on_without_their_entries() {
     let committed = Position { index: LogIndex(10), term: Term(2) };
-    let standing = Some(Standing { committed, terms: vec![[2, 5, 22, 1]], ..Standing::default() });
+    let standing = Some(Standing { committed, terms: vec![[2, 5, 22, 1].into()], ..Standing::default() });
     let local = Local { remains: Remains::Files(FileIdentity { standing, ..FileIdentity::default() }), ..local() };
     let step_if_term_began_at = |index| {
         let mut survey = three();
-        third(&mut survey).terms = vec![[2, 5, 22, 1], [3, index, 33, 2]];
+        third(&mut survey).terms = vec![[2, 5, 22, 1].into(), [3, index, 33, 2].into()];
         next_step(&local, &survey)
     };
     assert_eq!(step_if_term_began_at(10), Step::StayOut(Obstacle::NewerData));

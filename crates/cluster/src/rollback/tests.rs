@@ -21,7 +21,11 @@ fn standing(id: u64, term: u64, index: u64, waits: bool) -> Standing {
         term: Term(term),
         last,
         committed: last,
-        terms: [[2, 5, 22, 1], [3, 25, 33, 2]].into_iter().filter(|[begun, ..]| *begun <= term).collect(),
+        terms: [[2, 5, 22, 1], [3, 25, 33, 2]]
+            .into_iter()
+            .filter(|[begun, ..]| *begun <= term)
+            .map(Into::into)
+            .collect(),
         ticket: waits.then_some(Ticket(id)),
         ..Standing::default()
     }
@@ -124,7 +128,7 @@ fn nobody_waits_for_a_removed_voter() {
 fn a_member_stays_out_if_the_quorum_went_on_without_its_entries() {
     let step = step_after(|_, third| {
         third.is_current = true;
-        of(third).terms[1] = [3, 8, 33, 2];
+        of(third).terms[1] = [3, 8, 33, 2].into();
     });
     assert_eq!(step, Step::StayOut);
 }
@@ -160,7 +164,7 @@ fn a_member_is_replaced_only_if_the_quorum_is_known_to_have_its_entries() {
 
     let has_forgotten_the_term = step_after(|_, third| {
         third.is_current = true;
-        *of(third) = Standing { terms: vec![[200, 900, 44, 199]], ..standing(3, 200, 950, false) };
+        *of(third) = Standing { terms: vec![[200, 900, 44, 199].into()], ..standing(3, 200, 950, false) };
     });
     assert_eq!(has_forgotten_the_term, Step::Wait(Obstacle::Unproven));
 }
@@ -170,7 +174,7 @@ fn the_log_proves_the_entries_when_the_record_of_the_next_term_is_lost() {
     let step_with_ends = |term_ends| {
         step_after(|_, third| {
             third.is_current = true;
-            let terms = vec![[2, 5, 22, 1], [4, 27, 44, 3]];
+            let terms = vec![[2, 5, 22, 1].into(), [4, 27, 44, 3].into()];
             *of(third) = Standing { terms, term_ends, ..standing(3, 4, 30, false) };
         })
     };
@@ -186,7 +190,7 @@ fn among_members_of_kvorum_no_record_of_a_term_is_needed() {
         (second.is_current, third.is_current) = (true, true);
         of(second).terms.clear();
         let confirmed = [(MemberId(1), LogIndex(20))].into();
-        *of(third) = Standing { confirmed, terms: vec![[4, 25, 44, 3]], ..standing(3, 4, 30, false) };
+        *of(third) = Standing { confirmed, terms: vec![[4, 25, 44, 3].into()], ..standing(3, 4, 30, false) };
     });
     assert_eq!(step, Step::Replace);
 }
