@@ -328,8 +328,13 @@ fn failed_member(cluster: &Cluster, member: &Member) -> Option<Finding> {
         ));
     }
 
-    let reason = excerpt(error, 2 * QUOTED_WORDS_MAX);
-    let summary = format!("{} ended {} ago with this error: {reason}.", member.name, lasted(*age_milliseconds));
+    // An error about lost data may propose a replacement, which cannot work without a leader.
+    let reason = if *has_lost_data && cluster.leader().is_none() {
+        "because its data are missing or damaged".to_owned()
+    } else {
+        format!("with this error: {}", excerpt(error, 2 * QUOTED_WORDS_MAX))
+    };
+    let summary = format!("{} ended {} ago {reason}.", member.name, lasted(*age_milliseconds));
 
     // The cost puts it before the finding that the member does not answer.
     let finding = Finding::warning(Cause::FailedMember, member.subject(), summary).with_cost(1);

@@ -7,7 +7,7 @@ use super::*;
 use crate::outlook::reserves::reserve;
 
 const WORDS_MAX: usize = 200;
-const NESTED: &str = "the start fails. Run `kvorumctl member replace 2`";
+const NESTED: &str = "the start fails: run `kvorumctl member replace 2`";
 
 /// A cluster without a leader, whose last members fail in these ways.
 fn outage(size: u64, kinds: &[FailureKind], error: &str) -> Vec<MemberReport> {
@@ -65,7 +65,8 @@ fn an_error_is_quoted_without_the_steps_that_its_member_has_proposed() {
         reports[0].last_errors =
             vec![LastError { member_id: 3, error: error.into(), has_lost_data, ..Default::default() }];
         let all = format!("{:?}", found(reports));
-        assert!(all.contains("/data is not usable.") && !all.contains("--force"), "{all}");
+        let reason = if leader == 0 && has_lost_data { "missing or damaged." } else { "/data is not usable." };
+        assert!(all.contains(reason) && !all.contains("--force"), "{all}");
         assert_eq!(all.contains("`kvorumctl member replace 3`"), leader == 1 && has_lost_data, "{all}");
     }
 }
