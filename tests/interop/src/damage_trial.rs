@@ -17,7 +17,7 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::client::put;
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS};
 use kvorum_testkit::wait::{LONG, try_until};
-use kvorum_testkit::{Client, command, http};
+use kvorum_testkit::{Client, command, http, tools};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::random::Random;
@@ -61,6 +61,9 @@ impl fmt::Display for Failure {
 
 /// Runs the trial that `seed` chooses, with `size` members. The folders of a failed trial are kept.
 pub async fn run(server: &Path, seed: u64, size: usize) -> Result<Outcome, Failure> {
+    // The tools are built at their first use, which must not count towards the member's time to recover.
+    drop((tools::kvorumctl(), tools::kvorumutl()));
+
     let mut random = Random::new(seed);
     let flags = flags(&mut random);
     let mut cluster = Cluster::bootstrap(&vec![&Program::new("kvorum", server); size], &flags).await;
