@@ -29,10 +29,10 @@
 //! | `log-output` | one for each output of the log; a program calls `log::flush` before it exits | the reader of the log |
 //! | `traces` | sends traces, if they are enabled | the collector |
 //! | `outlook` | each second, notes incidents and judges reserves | raft's lock |
-//! | `memory` | ten times a second, compares the budget with the memory of the process; drops cached values, and asks for compactions | the index's lock |
+//! | `memory` | up to ten times a second, compares the budget with the memory of the process; drops cached values, and asks for compactions | the index's lock |
 //! | `outlook-files` | measures disks, memory and certificates; writes `member/incidents`. A stop does not wait for a measurement | the disk |
 //! | `history` | writes `member/history` when it has changed, five times a second. A start takes its commit index from there if the log has an older one | raft's lock, the disk |
-//! | `own-files` | twice a second, checks that log and database still have their paths, and pauses the member if not (`member/lost_files.rs`) | the log's lock, the disk |
+//! | `own-files` | twice a second, checks that log and database still have their paths, and pauses the member if not (`member/lost_files.rs`); looks for a request of `kvorumutl recover` | the log's lock, the disk |
 //! | `scrub` | twice a second, asks the backend whether it has met damage, and withdraws the member if so; scrubs the database (`member/damage.rs`) | the disk, a running commit |
 //! | `index` | build the index of a large store at a start and after a transfer; one for each further core, at most 7 | – |
 //! | `values` | loads the current values into memory after a start and after a transfer | LMDB reads |

@@ -21,12 +21,19 @@ use crate::member::core::Core;
 use crate::member::core::turns::CountedThread;
 use crate::member::hashes::HashLimiter;
 use crate::member::mailbox::{Mailbox, Reply};
+use crate::memory::Accounts;
 
 /// How often the thread looks for calls whose deadline has passed.
-pub const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the tasks of the connection thread with this number. Returns what its connections pass their calls to.
-pub fn start(core: &Arc<Core>, resources: Arc<Resources>, worker: usize, watch: WatchConfig) -> Rc<Dispatcher> {
+pub fn start(
+    core: &Arc<Core>,
+    resources: Arc<Resources>,
+    worker: usize,
+    watch: WatchConfig,
+    accounts: &Rc<Accounts>,
+) -> Rc<Dispatcher> {
     let hub = attach_watch_hub(core, watch);
     let callers = Callers::new(Arc::clone(core));
     let replies = Rc::new(Replies::new(Arc::clone(core), worker));
@@ -39,7 +46,8 @@ pub fn start(core: &Arc<Core>, resources: Arc<Resources>, worker: usize, watch: 
     hub.tasks().into_iter().for_each(|task| spawn(core, task));
     spawn(core, flush_batches(flush, Rc::clone(&kv)));
     spawn(core, deliver_mail(Arc::clone(core.mailbox(worker)), Rc::clone(&kv)));
-    spawn(core, sweep(worker, Rc::clone(&kv), Rc::clone(&hub)));
+    spawn(core, Rc::clone(accounts).serve());
+    spawn(core, sweep(worker, Rc::clone(&kv), Rc::clone(&hub), Rc::clone(accounts)));
     spawn(core, report_when_wanted(Rc::clone(&context), Rc::clone(&hub)));
 
     let watch = Rc::new(Watch { context: Rc::clone(&context), hub });
@@ -50,7 +58,7 @@ pub fn start(core: &Arc<Core>, resources: Arc<Resources>, worker: usize, watch: 
 }
 
 /// Starts a task that the thread needs. If it panics, the member stops.
-pub fn spawn(core: &Arc<Core>, task: impl Future<Output = ()> + 'static) {
+fn spawn(core: &Arc<Core>, task: impl Future<Output = ()> + 'static) {
     let core = Arc::clone(core);
     tokio::task::spawn_local(async move {
         let _guard = core.guard();
@@ -85,7 +93,7 @@ async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
 }
 
 /// Fails late reads, withdraws canceled writes, and reports to the member's records and its watchdog.
-async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>) {
+async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accounts>) {
     let mut interval = tokio::time::interval(SWEEP_INTERVAL);
     loop {
         interval.tick().await;
@@ -94,6 +102,7 @@ async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>) {
         }
         kv.proposals.withdraw(|write| write.respond.is_abandoned());
         kv.context.replies.collect_activity(&hub);
+        accounts.report();
         kv.context.core.records.turns.count(CountedThread::Connections(worker));
     }
 }

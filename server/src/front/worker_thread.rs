@@ -76,10 +76,8 @@ async fn run(
     mut streams: mpsc::UnboundedReceiver<AcceptedConnection>,
     options: WorkerOptions,
 ) {
-    let dispatcher = worker::start(&core, resources, index, options.watch);
     let accounts = Accounts::new(&core.budget, index, options.connection.limits.held);
-    worker::spawn(&core, Rc::clone(&accounts).serve());
-    worker::spawn(&core, report_memory(Rc::clone(&accounts)));
+    let dispatcher = worker::start(&core, resources, index, options.watch, &accounts);
     let config = Rc::new(options.connection);
     let mut stop = core.lifecycle.watch_stop();
     let mut connections = tokio::task::JoinSet::new();
@@ -111,13 +109,6 @@ async fn run(
     let finish = async { while connections.join_next().await.is_some() {} };
     // Connections that are still open after the grace period are closed with the runtime.
     drop(tokio::time::timeout(Duration::from_millis(STOP_GRACE_MILLISECONDS), finish).await);
-}
-
-async fn report_memory(accounts: Rc<Accounts>) {
-    loop {
-        tokio::time::sleep(worker::SWEEP_INTERVAL).await;
-        accounts.report();
-    }
 }
 
 fn warn_of_stall(client: Option<SocketAddr>, held_bytes: usize) {

@@ -57,6 +57,7 @@ pub fn commit_applied(core: &Core, backend: &LmdbBackend) -> Result<FinishedComm
     }
     core.budget.record_store(core.reader.resident());
     core.backend.record_commit();
+    core.quota_alarm.room_measured.notify_waiters();
 
     Ok(FinishedCommit { committed, members, is_empty, is_forced })
 }

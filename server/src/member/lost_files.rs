@@ -18,24 +18,19 @@ use kvorum_telemetry::findings::{Cause, catalog};
 
 use crate::member::core::Core;
 use crate::member::core::outages::{ClientTreatment, Outage};
-use crate::member::membership_changes;
 use crate::member::own_files::{CHECK_INTERVAL, LostPath, Paths, REMINDER_INTERVAL};
+use crate::member::{lost_majority, membership_changes};
 
 /// Extra time before a paused member trusts the leader's heartbeats. Other members may have lost their files at the
 /// same moment, and need this time to notice it.
 const NOTICING_TIME: Duration = CHECK_INTERVAL.saturating_mul(4);
 
-/// Checks the member's files periodically, and pauses, resumes or stops the member. Runs until the member stops.
+/// Checks the member's files periodically, and pauses, resumes or stops the member. Also looks for requests of
+/// `kvorumutl recover`. Runs until the member stops.
 pub fn watch(core: &Core) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    let runtime = runtime.expect("without I/O it opens nothing");
-    let mut stop = core.lifecycle.watch_stop();
-    let mut stops_in_interval = || {
-        runtime.block_on(async { tokio::time::timeout(CHECK_INTERVAL, stop.wait_for(|stops| *stops)).await.is_ok() })
-    };
-
     let mut pause = None;
-    while !stops_in_interval() {
+    while core.lifecycle.sleep(CHECK_INTERVAL) {
+        lost_majority::look_for_request(core);
         let paths = check(core);
         match (core.files.loss(), &mut pause) {
             (None, _) => {}

@@ -2,22 +2,33 @@
 //! The start carries the order out (`kvorum_start`).
 
 use kvorum_cluster::lost_majority::{Census, Veto};
-use kvorum_disk::MemberFiles;
 use kvorum_disk::directory::MemberPaths;
+use kvorum_disk::{Marker, MemberFiles};
 use kvorum_peer::{Dialer, PeerAnswers as _, questions};
 use kvorum_start::recover_request::RecoverRequest;
 use tokio::task::spawn_blocking;
 
 use crate::member::core::Core;
-use crate::member::own_files::CHECK_INTERVAL;
 use crate::member::peer_bridge::PeerBridge;
 use crate::member::repair;
 
+/// Wakes [`serve_requests`] if the tool has left a request. May wait for the disk.
+pub fn look_for_request(core: &Core) {
+    // Reading the request would briefly take the tool's lock, and so make an abandoned order look alive.
+    if files_of(core).path(Marker::RecoverRequest).exists() {
+        core.files.recover_requested.notify_one();
+    }
+}
+
+fn files_of(core: &Core) -> MemberFiles {
+    MemberFiles::real(MemberPaths::new(&core.config.data_dir, None))
+}
+
 /// Serves the tool's requests until the member restarts or stops.
 pub async fn serve_requests(core: &Core, dialer: &Dialer, bridge: &PeerBridge) {
-    let files = MemberFiles::real(MemberPaths::new(&core.config.data_dir, None));
+    let files = files_of(core);
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        core.files.recover_requested.notified().await;
         let to_read = files.clone();
         let Ok(Some(request)) = spawn_blocking(move || RecoverRequest::read(&to_read)).await else { continue };
 

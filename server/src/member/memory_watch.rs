@@ -1,6 +1,6 @@
 //! The thread that keeps the member's memory budget current, and looks after its space.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kvorum_config::memory::{MemoryPlan, anonymous_bytes};
 use kvorum_peer::Dialer;
@@ -11,6 +11,10 @@ use super::outlook::MEASURING_INTERVAL;
 use super::reclaim;
 use crate::limits::MEMORY_CHECK_INTERVAL;
 use crate::memory::Measurement;
+
+/// How often the memory is measured while more than [`PLENTY_BYTES`] are free.
+const RELAXED_INTERVAL: Duration = Duration::from_secs(1);
+const PLENTY_BYTES: u64 = 2 << 30;
 
 /// Runs until the member stops.
 pub fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
@@ -28,22 +32,25 @@ async fn keep_measuring(core: &Core) {
         let plan = MemoryPlan::of_this_process();
         let read_at = Instant::now();
         while read_at.elapsed() < MEASURING_INTERVAL {
-            measure(core, plan);
-            tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+            let anonymous_bytes = anonymous_bytes().unwrap_or(0);
+            update_budget(core, plan, anonymous_bytes);
+            let has_plenty = plan.limit.saturating_sub(anonymous_bytes) > PLENTY_BYTES;
+            tokio::time::sleep(if has_plenty { RELAXED_INTERVAL } else { MEMORY_CHECK_INTERVAL }).await;
         }
     }
 }
 
-fn measure(core: &Core, plan: MemoryPlan) {
+fn update_budget(core: &Core, plan: MemoryPlan, anonymous_bytes: u64) {
     let Core { budget, metrics, reader, .. } = core;
     let measured = Measurement {
         store: reader.resident(),
         connections: core.records.activity.connections(),
         watchers: core.publisher.statistics().watchers.unsigned_abs(),
-        anonymous_bytes: anonymous_bytes().unwrap_or(0),
+        anonymous_bytes,
     };
     budget.record_store(measured.store);
     budget.update(plan, &measured);
+    core.quota_alarm.room_measured.notify_waiters();
     reader.set_value_budget(plan.values(measured.fixed_bytes()).min(core.config.store.value_budget_bytes));
 
     let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);

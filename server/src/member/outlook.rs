@@ -138,34 +138,26 @@ pub struct Seen {
 impl Observer {
     /// Runs until the member stops.
     pub fn run(mut self) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let mut stop = self.core.lifecycle.watch_stop();
-        runtime.expect("without I/O it opens nothing").block_on(async {
-            let mut ticked = Instant::now();
-            let mut judged = ticked;
-            loop {
-                if tokio::time::timeout(TICK, stop.wait_for(|stopping| *stopping)).await.is_ok() {
-                    break;
-                }
-
-                let late = std::mem::replace(&mut ticked, Instant::now()).elapsed().saturating_sub(TICK);
-                if late >= LATE_TICK_MIN {
-                    self.seen.commit = None;
-                    self.seen.leaderless_since = None;
-                }
-
-                self.record_states();
-                self.record_alarm();
-                self.record_leader();
-                self.record_counters();
-                self.record_followers();
-                self.files.records.revision_times.lock().record(self.core.now(), self.core.reader.revision());
-                if judged.elapsed() >= MEASURING_INTERVAL {
-                    judged = ticked;
-                    self.judge_reserves();
-                }
+        let mut ticked = Instant::now();
+        let mut judged = ticked;
+        while self.core.lifecycle.sleep(TICK) {
+            let late = std::mem::replace(&mut ticked, Instant::now()).elapsed().saturating_sub(TICK);
+            if late >= LATE_TICK_MIN {
+                self.seen.commit = None;
+                self.seen.leaderless_since = None;
             }
-        });
+
+            self.record_states();
+            self.record_alarm();
+            self.record_leader();
+            self.record_counters();
+            self.record_followers();
+            self.files.records.revision_times.lock().record(self.core.now(), self.core.reader.revision());
+            if judged.elapsed() >= MEASURING_INTERVAL {
+                judged = ticked;
+                self.judge_reserves();
+            }
+        }
     }
 
     /// Records an incident while the member has no leader for too long, and while its disk is stalled.

@@ -13,6 +13,7 @@ use kvorum_disk::Generation;
 use kvorum_disk::file::{FileId, PathState};
 use kvorum_disk::{LmdbBackend, Wal};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 /// How often a member checks its files for a loss or for damage.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,6 +46,8 @@ pub struct OwnFiles {
     are_lost: AtomicBool,
     /// The number of heartbeats from a leader that the member has dropped while its files were lost.
     leader_messages: AtomicU64,
+    /// Signals that the data directory has a request of `kvorumutl recover`.
+    pub recover_requested: Notify,
 }
 
 struct Places {

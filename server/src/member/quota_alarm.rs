@@ -34,6 +34,8 @@ pub struct QuotaAlarm {
     recheck_requested: Notify,
     /// Held by the task that compacts to make room.
     pub reclaiming: tokio::sync::Mutex<()>,
+    /// Signals each new measurement of the database or of the memory.
+    pub room_measured: Notify,
     /// The key prefixes that use the most space, as text for the operator.
     largest: Mutex<Option<String>>,
     /// The alarms that were active before this member began to serve clients, and so come from an earlier run.

@@ -52,7 +52,7 @@ pub async fn make_room(core: &Core, cost: u64) -> bool {
 /// reports that for the quota, to [`super::quota_recheck`].
 async fn guard(core: &Core) {
     loop {
-        tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+        core.quota_alarm.room_measured.notified().await;
         let is_full = core.is_index_full() || (core.config.store.auto_reclaim && !core.has_room(1));
         if !is_full || !is_voter(core) || has_alarm(core) {
             continue;
@@ -93,7 +93,7 @@ async fn compact_ahead(core: &Core) {
     let mut compactions = core.backend.compactions_finished();
     let mut used_after_compaction = 0.0;
     loop {
-        tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+        core.quota_alarm.room_measured.notified().await;
         let finished = core.backend.compactions_finished();
         if std::mem::replace(&mut compactions, finished) != finished {
             used_after_compaction = used_share(core);
