@@ -305,6 +305,15 @@ impl Charge {
         }
     }
 
+    /// Keeps this transfer's grant during the member's own `work`, so that a slow disk is not taken for a stalled
+    /// client.
+    pub async fn hold_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        *self = self.account.charge(Purpose::Served, self.bytes);
+        let result = work.await;
+        *self = self.account.charge(Purpose::Transfer, self.bytes);
+        result
+    }
+
     /// Whether the other calls of the thread together have reached the cap of one connection.
     pub fn are_others_at_cap(&self) -> bool {
         self.account.all.bytes() - self.bytes >= self.account.all.limits.connection_bytes

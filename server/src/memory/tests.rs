@@ -117,6 +117,27 @@ fn a_stalled_connection_ends_only_if_others_wait() {
 }
 
 #[test]
+fn a_connection_that_waits_for_the_disk_has_not_stalled() {
+    run(async |[accounts, _]| {
+        let mut held = fill(|| accounts.open(None));
+        let account = Rc::clone(held[0].account());
+        let _waiting = accounts.open(None).grant(Pool::Memory, MIB);
+        let is_closed = async || {
+            let mut closed = Box::pin(account.until_stalled());
+            for _ in 0..4 {
+                accounts.report();
+                if tokio::time::timeout(STALL_TIME_MAX, &mut closed).await.is_ok() {
+                    return true;
+                }
+            }
+            false
+        };
+        assert!(!held[0].hold_during(is_closed()).await);
+        assert!(is_closed().await);
+    });
+}
+
+#[test]
 fn only_connections_that_hold_much_are_refused() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let mut held = [0, 4 * MIB, 1_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));

@@ -65,7 +65,10 @@ async fn send(
         stream.unless_aborted(slice.renew(expected_bytes)).await?;
         let read;
         (read, cursor) = match needs_backend {
-            true => stream.unless_aborted(on_reader_pool(move || (read_slice(&mut cursor, true), cursor))).await??,
+            true => {
+                let reading = on_reader_pool(move || (read_slice(&mut cursor, true), cursor));
+                stream.unless_aborted(slice.hold_during(reading)).await??
+            }
             false => (read_slice(&mut cursor, false), cursor),
         };
 

@@ -125,8 +125,8 @@ async fn stream(reply: StoreReply, mut pieces: ReplyPieces, kept_bytes: usize) {
             return;
         }
         let advanced = if progress == Progress::NeedsBackend {
-            let read = on_reader_pool(move || (pieces.advance(BACKEND_SLICE_BYTES, true), pieces)).await;
-            let Ok((advanced, rest)) = read else { return stream.reset() };
+            let read = on_reader_pool(move || (pieces.advance(BACKEND_SLICE_BYTES, true), pieces));
+            let Ok((advanced, rest)) = streamed.slice.hold_during(read).await else { return stream.reset() };
             pieces = rest;
             advanced
         } else {

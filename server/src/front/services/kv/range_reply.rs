@@ -134,8 +134,8 @@ async fn stream(reply: StoreReply, mut cursor: RangeCursor, rest_bytes: usize) {
             return;
         }
         let advanced = if needs_backend {
-            let read = on_reader_pool(move || (cursor.advance_slice_with_backend(BACKEND_SLICE_BYTES), cursor)).await;
-            let Ok((advanced, rest)) = read else { return stream.reset() };
+            let read = on_reader_pool(move || (cursor.advance_slice_with_backend(BACKEND_SLICE_BYTES), cursor));
+            let Ok((advanced, rest)) = streamed.slice.hold_during(read).await else { return stream.reset() };
             cursor = rest;
             advanced
         } else {
