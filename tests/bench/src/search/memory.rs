@@ -7,8 +7,9 @@
 mod control_group;
 mod loads;
 
-use std::cell::Cell;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -16,6 +17,7 @@ use kvorum_base::random::Random;
 use kvorum_testkit::client::key_range;
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::{Client, usage};
+use tonic::Status;
 
 use self::control_group::ControlGroup;
 use self::loads::{Keys, Load, pick};
@@ -30,8 +32,7 @@ pub fn run(server: &Path, first_seed: u64, mixes: usize) -> Result<(), String> {
     let seeds = mixes.div_ceil(MIXES_PER_SEED);
     let mut found = 0;
     for seed in (first_seed..).take(seeds) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        found += runtime.map_err(|error| error.to_string())?.block_on(try_seed(server, seed))?;
+        found += runtime()?.block_on(try_seed(server, seed))?;
     }
 
     let summary = format!("{found} findings in {seeds} seeds");
@@ -40,6 +41,10 @@ pub fn run(server: &Path, first_seed: u64, mixes: usize) -> Result<(), String> {
     }
     println!("{summary}");
     Ok(())
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, String> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())
 }
 
 /// Returns the number of findings.
@@ -87,25 +92,20 @@ async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
 async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize {
     let began = Instant::now();
     let urls = cluster.urls();
-    let is_over = Cell::new(false);
+    let is_over = Arc::new(AtomicBool::new(false));
     let loads = async {
         let results = join_all(mix.iter().map(|(load, member)| load.run(&urls, *member, keys))).await;
-        is_over.set(true);
+        is_over.store(true, Ordering::Relaxed);
         results
     };
 
-    let quiet = async {
-        let client = Client::new(&urls[mix[0].1]);
-        while !is_over.get() {
-            client.kv().range(key_range("quiet")).await?;
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
-        }
-        Ok(())
-    };
+    // On the loads' thread, the quiet client would measure their delays too.
+    let quiet = read_quietly(urls[mix[0].1].clone(), Arc::clone(&is_over));
+    let quiet = tokio::task::spawn_blocking(|| runtime().map_err(Status::internal)?.block_on(quiet));
 
     let mut peaks = vec![0; urls.len()];
     let measuring = async {
-        while !is_over.get() {
+        while !is_over.load(Ordering::Relaxed) {
             for (peak, member) in peaks.iter_mut().zip(&cluster.members) {
                 *peak = usage::memory(member.process_id()).map_or(0, |memory| memory.anonymous_bytes >> 20).max(*peak);
             }
@@ -115,8 +115,24 @@ async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize 
 
     let (results, quiet, ()) = tokio::join!(loads, quiet, measuring);
     println!("  {mix:?}: {:.0?}, up to {peaks:?} MiB", began.elapsed());
+    let quiet = quiet.expect("no panic").map(|p99| println!("    p99 of the quiet client: {p99:.0?}"));
+
     let names = mix.iter().map(|(load, _)| format!("{load:?}")).chain(["the quiet client".to_owned()]);
     let failures =
         names.zip(results.into_iter().chain([quiet])).filter_map(|(name, result)| Some((name, result.err()?)));
     failures.inspect(|(name, status)| println!("  FINDING: {name} got {:?}", status.message())).count()
+}
+
+/// Reads one key now and then until `is_over`, and returns the p99 of the latency.
+async fn read_quietly(url: String, is_over: Arc<AtomicBool>) -> Result<Duration, Status> {
+    let client = Client::new(&url);
+    let mut latencies = Vec::new();
+    while latencies.is_empty() || !is_over.load(Ordering::Relaxed) {
+        let began = Instant::now();
+        client.kv().range(key_range("quiet")).await?;
+        latencies.push(began.elapsed());
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+    }
+    latencies.sort();
+    Ok(latencies[latencies.len() * 99 / 100])
 }
