@@ -23,7 +23,7 @@ warnings](../migration.md#check-first) without a start.
 
 The variables of the flags under [Kvorum](#kvorum), which etcd lacks, begin with `KVORUM_`: `KVORUM_CERTS_DIR` for \
 `--certs-dir`. The flag overrides them.
-Some of these flags [also have an `ETCD_` name](../differences.md#variables-of-flags-that-etcd-lacks).
+Some of these flags [also have an `ETCD_` name](../upgrade.md#former-names-of-variables).
 
 `docker run --env-file` keeps the quotes around a variable's value. Kvorum removes them for the flags that etcd lacks.
 For etcd's flags they are part of the value, as they are for etcd, and cause a warning. If a flag is given twice, the
