@@ -88,7 +88,7 @@ fn is_served_during(outage: Outage, method: GrpcMethod) -> bool {
         Outage::Starting => return is_diagnosis(method),
         Outage::DamagedDatabase => matches!(method, M::Authenticate | M::MemberList | M::MoveLeader),
         Outage::LostFiles => matches!(method, M::Authenticate | M::Snapshot),
-        Outage::ReplacedCluster => method == M::Snapshot,
+        Outage::ReplacedCluster | Outage::Removed => method == M::Snapshot,
     };
     is_needed || method == M::HealthWatch || tells_state(method)
 }

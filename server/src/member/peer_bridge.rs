@@ -22,6 +22,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 
 use crate::member::core::Core;
+use crate::member::core::outages::{ClientTreatment, Outage};
 use crate::member::fatal::Fatal;
 use crate::member::hashes::HashLimiter;
 use crate::member::outgoing::Peers;
@@ -184,6 +185,7 @@ impl PeerBridge {
         if self.removed.swap(true, Ordering::AcqRel) {
             return;
         }
+        core.lifecycle.outages.begin(Outage::Removed, ClientTreatment::LookDead);
 
         // A removal that is not in the member's own log may be that of a repair or of `kvorumutl recover`.
         let has_missed_removal = (core.leader().is_none() || core.status.is_learner())

@@ -22,6 +22,8 @@ pub enum Outage {
     LostFiles,
     /// Another cluster answers at the addresses of the other members. See `member::misplaced_data`.
     ReplacedCluster,
+    /// The member was removed from its cluster, and is about to stop.
+    Removed,
 }
 
 impl Outage {
@@ -32,6 +34,7 @@ impl Outage {
             Self::DamagedDatabase => "this member's database is damaged; use another member, and see `kvorumctl why`",
             Self::LostFiles => "this member has lost its files; use another member, and see `kvorumctl why`",
             Self::ReplacedCluster => "this member's cluster was replaced; use another member, and see `kvorumctl why`",
+            Self::Removed => "this member was removed from its cluster; use another member",
         }
     }
 }

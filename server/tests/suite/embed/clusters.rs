@@ -158,6 +158,7 @@ fn members_join_as_learners_vote_when_promoted_and_stop_when_removed() {
         let removed = cluster.client(0).cluster().member_remove(pb::MemberRemoveRequest { id }).await;
         assert_eq!(removed.expect("a change").into_inner().members.len(), 3);
         let mut gone = cluster.members.pop().expect("the new member is the last");
+        eventually(|| gone.core().lifecycle.outages.is_silent()).await;
         gone.wait().expect("a removed member stops without a failure");
         cluster.client(1).put("c", "3").await;
     });

@@ -98,6 +98,20 @@ fn clients_leave_a_damaged_member_and_operators_reach_it() {
     });
 }
 
+#[tokio::test]
+async fn a_removed_member_sends_its_clients_away_before_it_stops() {
+    for leader in [0, 1] {
+        let cluster = Cluster::bootstrap(&[&kvorum(); 3], &["--strict-reconfig-check=false"]).await;
+        cluster.move_leader(leader).await;
+        let mut watch = cluster.client(0).watch(watch_all()).await;
+        let removal = kvorum_api::etcdserverpb::MemberRemoveRequest { id: cluster.members[0].id };
+        cluster.client(leader).cluster().member_remove(removal).await.expect("the removal is answered");
+
+        let end = watch.end().await;
+        assert!(end.code() == Code::Unavailable && end.message().contains("was removed"), "{end}");
+    }
+}
+
 #[test]
 fn with_tls_a_damaged_member_serves_probes_and_operators_but_no_clients() {
     let Some(curl) = tools::or_skip(tools::program("curl")) else { return };
