@@ -6,13 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum_api::etcdserverpb::{MemberAddRequest, StatusRequest, StatusResponse};
+use kvorum_api::etcdserverpb::{DeleteRangeRequest, MemberAddRequest, StatusRequest, StatusResponse};
 use kvorum_testkit::process::initial_cluster;
 use kvorum_testkit::{http, usage};
 use prost::Message;
 
 use crate::figures::{Figure, Row};
-use crate::requests::{MEMBER_ADD, STATUS};
+use crate::requests::{DELETE_RANGE, MEMBER_ADD, STATUS};
 use crate::server::Server;
 use crate::trial::Trial;
 use crate::{metrics, wire};
@@ -38,6 +38,7 @@ pub fn join(trial: &Trial, server: &Server, label: String) -> Result<(Row, Serve
         let mut peak_bytes = 0;
         while !catching_up.is_finished() {
             peak_bytes = files(&folder).iter().map(|(bytes, _)| bytes).sum::<u64>().max(peak_bytes);
+            add_idle_entry(trial, server);
             std::thread::sleep(JOIN_CHECK);
         }
         catching_up.join().map_err(|_| "a thread panicked".to_owned())?.map(|()| peak_bytes)
@@ -51,6 +52,14 @@ pub fn join(trial: &Trial, server: &Server, label: String) -> Result<(Row, Serve
         .with(Figure::FileSize, file_bytes(trial, &joining)?)
         .with(Figure::PeakDisk, peak_bytes as f64);
     Ok((with_memory(row, &joining)?, joining))
+}
+
+/// Logs an entry that changes nothing. If none follows its snapshot, a new member of etcd never becomes ready: it keeps
+/// refusing its own publication with "too many requests".
+fn add_idle_entry(trial: &Trial, server: &Server) {
+    let delete = DeleteRangeRequest { key: "absent".into(), ..Default::default() };
+    // A server that is too busy for this has entries enough.
+    drop(trial.call(server, DELETE_RANGE, wire::frame(&delete)));
 }
 
 fn catch_up(trial: &Trial, server: &Server, joining: &mut Server) -> Result<(), String> {
