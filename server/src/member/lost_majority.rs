@@ -12,7 +12,7 @@ use crate::member::core::Core;
 use crate::member::peer_bridge::PeerBridge;
 use crate::member::repair;
 
-/// Wakes [`serve_requests`] if the tool has left a request. May wait for the disk.
+/// Wakes [`serve_requests`] if `kvorumutl recover` has written its request file. May wait for the disk.
 pub fn look_for_request(core: &Core) {
     // Reading the request would briefly take the tool's lock, and so make an abandoned order look alive.
     if files_of(core).path(Marker::RecoverRequest).exists() {

@@ -46,7 +46,7 @@ pub struct OwnFiles {
     are_lost: AtomicBool,
     /// The number of heartbeats from a leader that the member has dropped while its files were lost.
     leader_messages: AtomicU64,
-    /// Signals that the data directory has a request of `kvorumutl recover`.
+    /// Signals that `kvorumutl recover` has written its request file into the data directory.
     pub recover_requested: Notify,
 }
 

@@ -34,7 +34,7 @@ pub struct QuotaAlarm {
     recheck_requested: Notify,
     /// Held by the task that compacts to make room.
     pub reclaiming: tokio::sync::Mutex<()>,
-    /// Signals each new measurement of the database or of the memory.
+    /// Wakes the checks for NOSPACE and `--auto-reclaim` after each backend commit and each measurement of the memory.
     pub room_measured: Notify,
     /// The key prefixes that use the most space, as text for the operator.
     largest: Mutex<Option<String>>,

@@ -22,7 +22,8 @@ pub enum Purpose {
     Call,
     /// A reply or a large request that moves at the pace of its client.
     Transfer,
-    /// Granted memory that waits for the member: a large write until it is answered, or a slice that is not ready.
+    /// Memory of a call that the member is working on: a large write until it is answered, or a part of a reply until
+    /// it can be sent.
     Served,
     /// The copies of a write on its way through the log. The reserve covers them.
     Log,

@@ -61,7 +61,7 @@ impl fmt::Display for Failure {
 
 /// Runs the trial that `seed` chooses, with `size` members. The folders of a failed trial are kept.
 pub async fn run(server: &Path, seed: u64, size: usize) -> Result<Outcome, Failure> {
-    // The tools are built at their first use, which must not count towards the member's time to recover.
+    // Build `kvorumctl` and `kvorumutl` now, so that the build does not use up the member's time to recover.
     drop((tools::kvorumctl(), tools::kvorumutl()));
 
     let mut random = Random::new(seed);

@@ -328,7 +328,7 @@ fn failed_member(cluster: &Cluster, member: &Member) -> Option<Finding> {
         ));
     }
 
-    // An error about lost data may propose a replacement, which cannot work without a leader.
+    // An error about lost data may advise `member replace`. That needs a leader, so without one it is not quoted.
     let reason = if *has_lost_data && cluster.leader().is_none() {
         "because its data are missing or damaged".to_owned()
     } else {

@@ -54,11 +54,11 @@ pub fn join(trial: &Trial, server: &Server, label: String) -> Result<(Row, Serve
     Ok((with_memory(row, &joining)?, joining))
 }
 
-/// Logs an entry that changes nothing. If none follows its snapshot, a new member of etcd never becomes ready: it keeps
-/// refusing its own publication with "too many requests".
+/// Adds a raft entry that changes no key. A new member of etcd needs an entry after its snapshot to become ready.
+/// Otherwise it keeps failing to publish its client URLs, with "too many requests".
 fn add_idle_entry(trial: &Trial, server: &Server) {
     let delete = DeleteRangeRequest { key: "absent".into(), ..Default::default() };
-    // A server that is too busy for this has entries enough.
+    // An overloaded server may refuse the call, but then other writes add entries.
     drop(trial.call(server, DELETE_RANGE, wire::frame(&delete)));
 }
 

@@ -99,7 +99,7 @@ async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize 
         results
     };
 
-    // On the loads' thread, the quiet client would measure their delays too.
+    // The quiet client has its own thread, so that the load generators do not add to its latency.
     let quiet = read_quietly(urls[mix[0].1].clone(), Arc::clone(&is_over));
     let quiet = tokio::task::spawn_blocking(|| runtime().map_err(Status::internal)?.block_on(quiet));
 
@@ -123,7 +123,7 @@ async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize 
     failures.inspect(|(name, status)| println!("  FINDING: {name} got {:?}", status.message())).count()
 }
 
-/// Reads one key now and then until `is_over`, and returns the p99 of the latency.
+/// Reads one key every [`SAMPLE_INTERVAL`] until `is_over` is set. Returns the p99 latency of those reads.
 async fn read_quietly(url: String, is_over: Arc<AtomicBool>) -> Result<Duration, Status> {
     let client = Client::new(&url);
     let mut latencies = Vec::new();
