@@ -213,7 +213,8 @@ async fn prepare<'a>(
         if let Some(members) = cluster_without_quorum(settings, roster, local).await {
             Ok(Start::Join(members))
         } else if local.founders.is_empty() || has_served(&roster.members) {
-            let start = make_place(settings, roster, local).await?;
+            require_quorum(roster)?;
+            let start = make_place(settings, roster, local, &evidence(local, Some(roster))?).await?;
             // The certificate with which to ask is known only from flags.
             if matches!(start, Start::Join(_))
                 && local.config_file.is_none()
@@ -274,12 +275,16 @@ async fn require_acceptance(roster: &Roster, local: &Local<'_>) -> Result<(), Ho
     Ok(())
 }
 
-/// Makes at most one change in a round, so that all voters know of the new member when it asks them.
-async fn make_place(settings: &Settings, roster: &Roster, local: &Local<'_>) -> Result<Start<'static>, Hold> {
-    require_quorum(roster)?;
+/// Makes at most one change in a round, so that all voters know of the new member when it asks them. The roster
+/// must have a quorum.
+async fn make_place(
+    settings: &Settings,
+    roster: &Roster,
+    local: &Local<'_>,
+    evidence: &Evidence,
+) -> Result<Start<'static>, Hold> {
     let name = printable(local.name);
-    let evidence = evidence(local, Some(roster))?;
-    match verdict::decide(&evidence) {
+    match verdict::decide(evidence) {
         Verdict::Serve => Ok(Start::Continue),
         Verdict::Join { member_id, .. } => {
             Ok(Start::Join(initial_cluster(local.name, MemberId(member_id.0), &roster.members)))
@@ -311,8 +316,8 @@ async fn make_place(settings: &Settings, roster: &Roster, local: &Local<'_>) -> 
             remove(settings, roster, id).await?;
             Err(Hold::Wait(format!("{name} had lost its data, and is added again")))
         }
-        verdict @ Verdict::Wait(_) => Err(Hold::Wait(verdict.explain(&evidence))),
-        verdict => Err(Failure::new(EXIT_ERROR, verdict.explain(&evidence)).into()),
+        verdict @ Verdict::Wait(_) => Err(Hold::Wait(verdict.explain(evidence))),
+        verdict => Err(Failure::new(EXIT_ERROR, verdict.explain(evidence)).into()),
     }
 }
 
@@ -399,8 +404,12 @@ async fn promote_for(settings: &Settings, local: &Local<'_>, server: i64) -> Res
             return Ok(());
         }
         require_quorum(roster)?;
-        if !local.founders.is_empty() && matches!(disk(local)?, Disk::Empty) {
-            make_place(settings, roster, local).await?;
+
+        // The server may be creating its files, so a round looks at them only once.
+        if !local.founders.is_empty()
+            && let evidence @ Evidence { disk: Disk::Empty, .. } = evidence(local, Some(roster))?
+        {
+            make_place(settings, roster, local, &evidence).await?;
             return Err(Hold::Wait(format!("{} has not joined yet", printable(local.name))));
         }
         match at_urls(&roster.members, &local.peer_urls) {

@@ -1,6 +1,8 @@
 //! `member start`, `member retire` and `auth enable --add-root`: the commands that a supervisor repeats until they
 //! succeed.
 
+use std::time::{Duration, Instant};
+
 use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::{Member, Program, initial_cluster};
 use kvorum_testkit::tools;
@@ -57,6 +59,28 @@ async fn a_member_joins_loses_its_data_and_retires(program: Program) {
     site.run(&retire).check(0, &["m-2 is not a member"]);
     site.run("member retire m-1").check(11, &["Error: m-1 is the only voter, so it stays"]);
     assert_eq!(site.cluster.client(0).get("key").await.as_deref(), Some("value"));
+}
+
+/// etcd creates its database before its log. That may happen at any moment of a round of the promoting process.
+#[tokio::test]
+#[ignore = "long"]
+async fn the_promoting_process_survives_a_database_that_appears_before_the_log() {
+    let site = Site::start(&Program::new("m", &tools::kvorum()), 1, &[]).await;
+    let new = Member::prepare(&tools::kvorum(), &[]);
+    let folder = new.folder().join("data/member/snap");
+    std::fs::create_dir_all(&folder).expect("the folder is writable");
+    let line = format!("{} --founders=a=b --promote-for={} -- false", start_line(&site, &new), std::process::id());
+    let promoter = site.spawn_until(&line, "has not joined yet");
+
+    let (database, hidden) = (folder.join("db"), folder.join("hidden"));
+    std::fs::write(&database, "").expect("the folder is writable");
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(5) {
+        std::fs::rename(&database, &hidden).and_then(|()| std::fs::rename(&hidden, &database)).expect("it is moved");
+    }
+
+    site.run(&format!("member retire {}", new.peer_url())).check(0, &["Removed"]);
+    promoter.finish().check(0, &[]);
 }
 
 async fn nothing_starts_or_changes_in_doubt(program: Program) {
