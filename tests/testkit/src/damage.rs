@@ -5,6 +5,9 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::process::Member;
+use crate::wait::until_value;
+
 /// The number of the database `key` in data format 2, the length of its keys, and the key of the totals
 /// (docs/formats.md).
 const REVISIONS: usize = 5;
@@ -69,9 +72,20 @@ fn correct_checksum(file: &mut [u8], end: usize) -> Option<i64> {
     Some(i64::from(new) - i64::from(old))
 }
 
-/// Whether a commit has written `value` to the database file.
+/// Whether a commit has written `value` to the database file. That commit may be unfinished, so that a kill still
+/// undoes it; see [`settle`].
 pub fn is_stored(data_dir: &Path, value: &[u8]) -> bool {
     databases(data_dir).iter().any(|path| !places(path, value).is_empty())
+}
+
+/// Waits until the database has committed all writes so far, and has begun a later commit. The member then has no copy
+/// of their values in memory beyond its cache, and no commit that is under way rewrites their pages.
+pub async fn settle(member: &Member) {
+    let data_dir = member.folder().join("data");
+    for marker in ["the first marker", "the second marker"] {
+        member.client().put("marker", marker).await;
+        until_value("the marker is stored", || is_stored(&data_dir, marker.as_bytes()), |is_stored| *is_stored).await;
+    }
 }
 
 /// Overwrites `old` with `new`, which is as long, also in free pages.

@@ -39,16 +39,6 @@ fn utility(line: &str) -> Outcome {
     command::finish(command, "")
 }
 
-/// Waits for a commit after the one that stores the value. The member then has no copy of the value in memory, and no
-/// commit that is under way rewrites the value's page.
-async fn settle(member: &Member) {
-    for marker in ["the first marker", "the second marker"] {
-        member.client().put("marker", marker).await;
-        let is_stored = || damage::is_stored(&data_dir(member), marker.as_bytes());
-        until_value("the marker is committed", is_stored, |is_stored| *is_stored).await;
-    }
-}
-
 /// Puts the value into a page of its own, which no later commit copies.
 async fn put_account(member: &Member) -> i64 {
     member.client().put("account", [&[b'.'; 5_000][..], VALUE].concat()).await
@@ -75,7 +65,7 @@ async fn damage_in_the_middle_of_a_long_reply_is_a_reason_to_try_another_member(
         member.client().put(&format!("a{number}"), vec![b'.'; 1_000_000]).await;
     }
     put_account(&member).await;
-    settle(&member).await;
+    damage::settle(&member).await;
     damage::flip_bit(&data_dir(&member), VALUE);
 
     let all = pb::RangeRequest { range_end: "b".into(), ..key_range("a") };
@@ -87,7 +77,7 @@ async fn damage_in_the_middle_of_a_long_reply_is_a_reason_to_try_another_member(
 async fn a_damaged_leader_withdraws_and_keeps_the_quorum() {
     let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], ON_DISK).await;
     put_account(&cluster.members[0]).await;
-    settle(&cluster.members[0]).await;
+    damage::settle(&cluster.members[0]).await;
     cluster.move_leader(0).await;
     let victim = &cluster.members[0];
     let mut watch = victim.client().watch(watch_all()).await;
@@ -134,7 +124,7 @@ async fn a_backup_of_a_damaged_member_fails_and_the_tool_tries_another() {
     cluster.move_leader(0).await;
     // The tool prefers followers.
     for follower in &cluster.members[1..] {
-        settle(follower).await;
+        damage::settle(follower).await;
         damage::flip_bit(&data_dir(follower), VALUE);
     }
 
@@ -156,7 +146,7 @@ async fn a_damaged_member_survives_a_compaction_and_raises_no_alarm() {
     let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &flags).await;
     put_account(&cluster.members[0]).await;
     cluster.move_leader(0).await;
-    settle(&cluster.members[2]).await;
+    damage::settle(&cluster.members[2]).await;
     damage::flip_bit(&data_dir(&cluster.members[2]), VALUE);
 
     let leader = cluster.client(0);
@@ -182,7 +172,7 @@ async fn the_scrub_finds_damage_that_no_request_meets() {
     let flags = ["--backend-batch-interval=10ms", "--scrub-interval=1ms"];
     let member = Member::start(&tools::server_under_test(), &flags).expect("the member starts");
     put_account(&member).await;
-    settle(&member).await;
+    damage::settle(&member).await;
     let scrubs = || http::metric(member.url(), "kvorum_database_scrubs_total");
     let before = scrubs();
     until_value("a scrub finds nothing", scrubs, |count| *count > before).await;

@@ -28,7 +28,7 @@ fn kvorum() -> Program {
 async fn withdraw(member: &Member) {
     let data = member.folder().join("data");
     member.client().put("account", format!("{:5000}{VALUE}", "")).await;
-    until_value("the value is committed", || damage::is_stored(&data, VALUE.as_bytes()), |is| *is).await;
+    until_value("the value is stored", || damage::is_stored(&data, VALUE.as_bytes()), |is| *is).await;
     damage::flip_bit(&data, VALUE.as_bytes());
     member.until_logged("the database of this member is damaged").await;
 }

@@ -65,7 +65,7 @@ async fn cluster_with(flags: &[&str]) -> Cluster {
 /// Puts the value into a page of its own, which no later commit copies.
 async fn put_account(member: &Member) {
     member.client().put("account", format!("{:5000}{VALUE}", "")).await;
-    until_value("the value is committed", || damage::is_stored(&data(member), VALUE.as_bytes()), |is| *is).await;
+    until_value("the value is stored", || damage::is_stored(&data(member), VALUE.as_bytes()), |is| *is).await;
 }
 
 fn flip_bit(member: &Member) {

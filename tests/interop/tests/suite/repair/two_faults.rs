@@ -13,6 +13,8 @@ fn the_only_copy_of_a_write_is_kept_although_the_log_is_damaged() {
             copy_disk(older, "old");
             write(holder, "before").await;
             put_account(holder).await;
+            // Unless the database has the write, a cut log looks like a torn one, and needs no repair.
+            damage::settle(holder).await;
             holder.kill();
             if !has_sound_database {
                 flip_bit(holder);
