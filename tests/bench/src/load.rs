@@ -99,6 +99,11 @@ impl Load {
     }
 }
 
+/// A runtime for the calling thread alone.
+pub fn runtime() -> Result<tokio::runtime::Runtime, String> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| format!("load runtime: {error}"))
+}
+
 /// Runs `work` on a new thread with its own runtime until it ends or `control` says stop, and returns the tally.
 pub fn spawn_thread<Work, Running>(control: &Arc<Control>, work: Work) -> JoinHandle<Result<Tally, String>>
 where
@@ -108,10 +113,7 @@ where
     let control = control.clone();
     let thread = std::thread::Builder::new().name("load".to_owned());
     let running = thread.spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| format!("load runtime: {error}"))?;
+        let runtime = runtime()?;
         let tally = Rc::new(RefCell::new(Tally::default()));
         let work = work(control.clone(), tally.clone());
         let outcome = LocalSet::new().block_on(&runtime, async {

@@ -8,7 +8,7 @@ use tokio::task::{JoinSet, LocalSet};
 use super::assault::{Assault, PAUSE};
 use crate::cases::auth;
 use crate::streams::Channel;
-use crate::wire;
+use crate::{load, wire};
 
 /// The user of the well-behaved client, who has logged in before.
 pub const USER: &str = "app";
@@ -19,8 +19,7 @@ const IN_FLIGHT: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn flood(assault: &Assault) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("the machine can start a runtime");
+    let runtime = load::runtime().expect("the machine can start a runtime");
     let body = wire::frame(&auth::login(USER, "incorrect"));
     LocalSet::new().block_on(&runtime, async {
         let mut connections = JoinSet::new();

@@ -21,6 +21,8 @@ use tonic::Status;
 
 use self::control_group::ControlGroup;
 use self::loads::{Keys, Load, pick};
+use crate::histogram::Histogram;
+use crate::load::runtime;
 
 const MIXES_PER_SEED: usize = 5;
 
@@ -41,10 +43,6 @@ pub fn run(server: &Path, first_seed: u64, mixes: usize) -> Result<(), String> {
     }
     println!("{summary}");
     Ok(())
-}
-
-fn runtime() -> Result<tokio::runtime::Runtime, String> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())
 }
 
 /// Returns the number of findings.
@@ -126,13 +124,14 @@ async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize 
 /// Reads one key every [`SAMPLE_INTERVAL`] until `is_over` is set. Returns the p99 latency of those reads.
 async fn read_quietly(url: String, is_over: Arc<AtomicBool>) -> Result<Duration, Status> {
     let client = Client::new(&url);
-    let mut latencies = Vec::new();
-    while latencies.is_empty() || !is_over.load(Ordering::Relaxed) {
+    let mut latencies = Histogram::default();
+    loop {
         let began = Instant::now();
         client.kv().range(key_range("quiet")).await?;
-        latencies.push(began.elapsed());
+        latencies.record(began.elapsed());
+        if is_over.load(Ordering::Relaxed) {
+            return Ok(latencies.percentile(0.99).expect("a read was recorded"));
+        }
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
-    latencies.sort();
-    Ok(latencies[latencies.len() * 99 / 100])
 }
