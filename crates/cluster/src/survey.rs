@@ -46,7 +46,7 @@ pub struct Standing {
     /// How far it knows each member to have stored the log.
     pub confirmed: BTreeMap<MemberId, LogIndex>,
     /// Where its latest terms began.
-    pub terms: Vec<TermStart>,
+    pub terms: Vec<ReportedTerm>,
     /// The last committed entry of its latest terms. These come from its log, so they are known even if a crash has
     /// lost the record of where the next term began.
     pub term_ends: Vec<Position>,
@@ -61,21 +61,21 @@ pub struct Standing {
 /// Where a term began in the log. Members exchange it as an array of four numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "[u64; 4]", into = "[u64; 4]")]
-pub struct TermStart {
+pub struct ReportedTerm {
     term: Term,
     first_index: LogIndex,
     nonce: u64,
     previous_term: Term,
 }
 
-impl From<[u64; 4]> for TermStart {
+impl From<[u64; 4]> for ReportedTerm {
     fn from([term, first_index, nonce, previous_term]: [u64; 4]) -> Self {
         Self { term: Term(term), first_index: LogIndex(first_index), nonce, previous_term: Term(previous_term) }
     }
 }
 
-impl From<TermStart> for [u64; 4] {
-    fn from(start: TermStart) -> Self {
+impl From<ReportedTerm> for [u64; 4] {
+    fn from(start: ReportedTerm) -> Self {
         [start.term.0, start.first_index.0, start.nonce, start.previous_term.0]
     }
 }
