@@ -277,6 +277,9 @@ fn with_auto_repair_the_only_founder_waits_for_a_cluster_that_it_has_seen_but_no
         let has_met_cluster = founding(1, false, &[answer]).has_met_cluster;
         assert_eq!(after_reads(Evidence { has_met_cluster, ..founding(1, false, &[]) }, &[]), expected);
     }
+
+    let advice = Verdict::Wait(Pending::Cluster).explain(&founding(1, false, &[]));
+    assert!(advice.contains("delete the file `cluster-exists`"), "{advice}");
 }
 
 #[test]
