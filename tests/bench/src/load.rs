@@ -99,7 +99,7 @@ impl Load {
     }
 }
 
-/// A runtime for the calling thread alone.
+/// Creates a single-threaded Tokio runtime.
 pub fn runtime() -> Result<tokio::runtime::Runtime, String> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| format!("load runtime: {error}"))
 }

@@ -80,6 +80,8 @@ pub fn is_stored(data_dir: &Path, value: &[u8]) -> bool {
 
 /// Waits until the database has committed all writes so far, and has begun a later commit. The member then has no copy
 /// of their values in memory beyond its cache, and no commit that is under way rewrites their pages.
+///
+/// The markers are constant, so a second call in one cluster does not wait for writes made since the first.
 pub async fn settle(member: &Member) {
     let data_dir = member.folder().join("data");
     for marker in ["the first marker", "the second marker"] {

@@ -276,7 +276,7 @@ async fn require_acceptance(roster: &Roster, local: &Local<'_>) -> Result<(), Ho
 }
 
 /// Makes at most one change in a round, so that all voters know of the new member when it asks them. The roster
-/// must have a quorum.
+/// must show that the cluster has a quorum.
 async fn make_place(
     settings: &Settings,
     roster: &Roster,
@@ -405,7 +405,7 @@ async fn promote_for(settings: &Settings, local: &Local<'_>, server: i64) -> Res
         }
         require_quorum(roster)?;
 
-        // The server may be creating its files, so a round looks at them only once.
+        // Read the data directory only once for each decision: the starting server may be creating files in it.
         if !local.founders.is_empty()
             && let evidence @ Evidence { disk: Disk::Empty, .. } = evidence(local, Some(roster))?
         {

@@ -61,7 +61,7 @@ async fn a_member_joins_loses_its_data_and_retires(program: Program) {
     assert_eq!(site.cluster.client(0).get("key").await.as_deref(), Some("value"));
 }
 
-/// etcd creates its database before its log. That may happen at any moment of a round of the promoting process.
+/// etcd creates its database before its log. The process that promotes the learner must not exit if it sees that.
 #[tokio::test]
 #[ignore = "long"]
 async fn the_promoting_process_survives_a_database_that_appears_before_the_log() {
