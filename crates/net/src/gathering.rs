@@ -4,6 +4,7 @@
 //!
 //! This module owns no socket and takes no lock: client and server share their sockets in different ways.
 
+use std::cell::Cell;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -16,6 +17,11 @@ pub const GATHERED_BYTES_MAX: usize = 256 * 1024;
 
 /// Maximum number of slices in one system call; the rest goes into the next call.
 const SEND_SLICES_MAX: usize = 64;
+
+thread_local! {
+    /// The connections of a thread pass one buffer on, so that an idle connection keeps nothing of its last burst.
+    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// Buffered writes, in order: small ones copied into one buffer, large ones shared.
 #[derive(Debug, Default)]
@@ -35,6 +41,9 @@ impl GatheredWrites {
     /// Buffers a copy of `bytes`.
     #[inline]
     pub fn copy(&mut self, bytes: &[u8]) {
+        if self.copied.capacity() == 0 {
+            self.copied = SPARE.take();
+        }
         self.copied.extend_from_slice(bytes);
     }
 
@@ -87,8 +96,9 @@ impl GatheredWrites {
         self.shared.clear();
         self.shared_bytes = 0;
         self.sent = 0;
-        if self.copied.capacity() > GATHERED_BYTES_MAX * 2 {
-            self.copied.shrink_to(GATHERED_BYTES_MAX);
+        if self.copied.capacity() > 0 {
+            self.copied.shrink_to(2 * GATHERED_BYTES_MAX);
+            SPARE.set(std::mem::take(&mut self.copied));
         }
         if self.unflushed {
             ready!(Pin::new(stream).poll_flush(context))?;
