@@ -50,9 +50,11 @@ pub const SEND_BUFFER_BYTES_MAX: usize = 400 * 1024;
 /// The memory of a call that waits, without its request: its task and its HTTP/2 stream.
 pub const WAITING_CALL_BYTES: usize = 4 * 1024;
 
-/// The memory of an idle client connection with a watch stream, and of a watcher with a short key.
+/// The memory of a client connection that has used its buffers.
 pub const CONNECTION_BYTES: u64 = 48 * 1024;
-pub const WATCHER_BYTES: u64 = 400;
+
+/// The memory of an open stream, without its watchers.
+pub const STREAM_BYTES: usize = 8 * 1024;
 
 /// Client connections that are accepted however short memory is.
 pub const CONNECTIONS_MIN: u64 = 512;

@@ -31,9 +31,14 @@ impl MemoryPlan {
         (64 * MIB + self.limit / 8).min(self.limit / 8 * 5)
     }
 
+    /// What keys, values, connections, watches and calls share.
+    pub fn shared(self) -> u64 {
+        self.limit - self.reserve()
+    }
+
     /// What calls may hold beside `resident` bytes of keys, values, connections and watches.
     pub fn calls(self, resident: u64) -> u64 {
-        (self.limit - self.reserve()).saturating_sub(resident).max(self.calls_min())
+        self.shared().saturating_sub(resident).max(self.calls_min())
     }
 
     /// What is left for calls beside a full index.
@@ -43,7 +48,7 @@ impl MemoryPlan {
 
     /// The size of the index at which writes are refused.
     pub fn index_max(self) -> u64 {
-        self.limit - self.reserve() - self.calls_min()
+        self.shared() - self.calls_min()
     }
 
     /// What cached values may take beside `resident` bytes of keys, connections and watches. The result changes in
@@ -57,6 +62,12 @@ impl MemoryPlan {
     /// other queues of the log are sized after this too.
     pub fn write_stage(self) -> usize {
         (self.limit / 64).clamp(2 * MIB, DATABASE_BACKLOG_BYTES_MAX as u64) as usize
+    }
+
+    /// The proposals that may wait for the disk or for a majority. Grants keep them far below this, unless their calls
+    /// have timed out, or other members have forwarded them.
+    pub fn proposal_bytes(self) -> usize {
+        (self.limit / 7).min(ProposalLimits::default().bytes as u64) as usize
     }
 
     /// Whether the reserve is too small for what the allocator takes to be faster: huge pages, and freed memory.
@@ -87,28 +98,6 @@ pub fn default_value_budget_bytes() -> u64 {
 /// Bytes of the log after which a snapshot is due.
 pub fn log_bytes_max(segment_bytes: u64) -> u64 {
     segment_bytes.saturating_mul(LOG_SEGMENTS_PER_SNAPSHOT_MAX).min(limit_bytes() / LOG_MEMORY_DIVISOR)
-}
-
-/// The share of the memory for the unread watch events of one connection thread.
-pub fn unread_event_bytes_max(threads: usize) -> usize {
-    const BYTES_MIN: usize = 8 << 20;
-    (share_of_limit(1, 8) / threads).max(BYTES_MIN)
-}
-
-/// The total size of the raft proposals that may wait for the disk or for a majority. The share is small, because each
-/// proposal is copied several times.
-pub fn proposal_bytes_max() -> usize {
-    share_of_limit(1, 7).min(ProposalLimits::default().bytes)
-}
-
-/// The bytes of stored values that one transaction may write again, with `ignore_value`. They are in memory twice
-/// until the database has committed them.
-pub fn copied_value_bytes_max() -> usize {
-    share_of_limit(1, 5)
-}
-
-fn share_of_limit(numerator: u64, denominator: u64) -> usize {
-    usize::try_from(limit_bytes() / denominator * numerator).unwrap_or(usize::MAX)
 }
 
 /// The memory that the process may use; `u64::MAX` if that is unknown.

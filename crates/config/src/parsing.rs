@@ -391,7 +391,7 @@ impl Config {
                 host_whitelist: values.get(&flags::HOST_WHITELIST),
                 connection_limits: ConnectionLimits::default(),
                 proposal_limits: ProposalLimits {
-                    bytes: crate::memory::proposal_bytes_max(),
+                    bytes: crate::memory::MemoryPlan::of_this_process().proposal_bytes(),
                     ..ProposalLimits::default()
                 },
                 copy_limits: CopyLimits::default(),

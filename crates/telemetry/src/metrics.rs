@@ -254,6 +254,8 @@ metrics! {
     memory_index_limit_bytes: Gauge = "kvorum_memory_index_limit_bytes" as gauge;
     /// Memory of cached values, in bytes.
     memory_values_bytes: Gauge = "kvorum_memory_values_bytes" as gauge;
+    /// Estimated memory of open streams and their watchers, in bytes.
+    memory_streams_bytes: Gauge = "kvorum_memory_streams_bytes" as gauge;
     /// Memory of unanswered requests and unread replies, in bytes.
     memory_calls_bytes: Gauge = "kvorum_memory_calls_bytes" as gauge;
     /// Calls that wait for memory, or for room in the log.

@@ -68,7 +68,8 @@ impl WatchHub {
         let catch_up = Rc::new(CatchUpSignal::default());
         let outbox = Rc::new(OutboxShared {
             limits: config.limits.clone(),
-            thread_bytes: std::cell::Cell::new(0),
+            thread_bytes: Cell::new(0),
+            thread_bytes_max: Cell::new(config.limits.thread_bytes),
             counters: Arc::clone(&queue.counters),
             catch_up: Rc::clone(&catch_up),
         });
@@ -94,6 +95,13 @@ impl WatchHub {
     /// diagnostics.
     pub fn outbox(&self, client: Option<SocketAddr>) -> (Outbox, OutboxReceiver) {
         outbox(Rc::clone(&self.inner.outbox), client)
+    }
+
+    /// Lets the outboxes of this thread hold about `bytes_max` together, and returns how much of that they hold now.
+    pub fn limit_unread_bytes(&self, bytes_max: usize) -> usize {
+        let shared = &self.inner.outbox;
+        shared.thread_bytes_max.set(bytes_max.min(shared.limits.thread_bytes));
+        shared.thread_bytes.get().min(bytes_max)
     }
 
     /// How many watchers were canceled since the last call, because the revision that they needed was compacted.

@@ -64,6 +64,17 @@ pub trait WatchPermits {
     fn permits(&self, user: Option<&str>, key: &[u8], range_end: &[u8]) -> bool;
 }
 
+/// Counts the memory of one stream's watchers.
+pub trait WatcherMemory {
+    /// Whether a new watcher may be created. Otherwise it is canceled with "too many requests".
+    fn has_room(&self) -> bool;
+    fn add(&mut self, bytes: usize);
+    fn remove(&mut self, bytes: usize);
+}
+
+/// The memory of a watcher, without its key and range end.
+const WATCHER_BYTES: usize = 400;
+
 /// Checks whether a stream may create a watcher for a key and range end. Returns the watcher's user, or the reason for
 /// its cancellation.
 pub type WatchGate = dyn Fn(&[u8], &[u8]) -> Result<Option<Arc<str>>, String>;
@@ -107,17 +118,13 @@ pub struct WatchLimits {
     /// unsynced at their next event, and its requests are not read.
     pub outbox_messages: usize,
     /// Bytes queued in all outboxes of a thread. At this limit, each outbox that holds at least `outbox_bytes_floor`
-    /// counts as full.
+    /// counts as full. [`WatchHub::limit_unread_bytes`] can lower it.
     pub thread_bytes: usize,
     pub outbox_bytes_floor: usize,
     /// Watchers of one stream; `thread_watchers` limits those of all streams of a thread. A watcher beyond either limit
     /// is canceled at creation with "too many requests". etcd has no such limits.
     pub stream_watches: usize,
     pub thread_watchers: usize,
-    /// Bytes of the keys and range ends of all watchers of a thread. A watcher that does not fit is canceled at
-    /// creation, unless its key and range end take at most `key_bytes_floor`.
-    pub thread_key_bytes: usize,
-    pub key_bytes_floor: usize,
     /// The size at which the outbox closes a chunk. Small frames are gathered into chunks, so that the connection takes
     /// many frames at once.
     pub chunk_bytes: usize,
@@ -151,8 +158,6 @@ impl Default for WatchLimits {
             outbox_bytes_floor: 16 * 1024,
             stream_watches: 1_000_000,
             thread_watchers: 4_000_000,
-            thread_key_bytes: 256 * 1024 * 1024,
-            key_bytes_floor: 256,
             chunk_bytes: 32 * 1024,
             queue_batches: 16_384,
             queue_bytes: 16 * 1024 * 1024,

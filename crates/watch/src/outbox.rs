@@ -33,6 +33,9 @@ const SHARE_BYTES_MIN_IF_LONG: usize = 512;
 /// response from appearing stalled.
 const TAKEN_BYTES_MAX: usize = 64 * 1024;
 
+/// The largest buffer that an idle outbox keeps.
+const KEPT_BUFFER_BYTES_MAX: usize = 1024;
+
 /// Bytes that are ready to be sent. An empty chunk stands for the rest of a streamed response.
 #[derive(Default)]
 struct Chunk {
@@ -46,6 +49,7 @@ struct Chunk {
 pub(super) struct OutboxShared {
     pub(super) limits: WatchLimits,
     pub(super) thread_bytes: Cell<usize>,
+    pub(super) thread_bytes_max: Cell<usize>,
     pub(super) counters: Arc<ThreadCounters>,
     pub(super) catch_up: Rc<CatchUpSignal>,
 }
@@ -53,7 +57,7 @@ pub(super) struct OutboxShared {
 impl OutboxShared {
     /// Whether the thread's unread events are at their limit.
     pub(super) fn is_scarce(&self) -> bool {
-        self.thread_bytes.get() >= self.limits.thread_bytes
+        self.thread_bytes.get() >= self.thread_bytes_max.get()
     }
 
     /// Whether a revision of this size must be streamed. Each outbox takes one more revision however scarce memory is,
@@ -70,6 +74,8 @@ struct OutboxState {
     /// The streamed responses, each with the size of what is not encoded yet.
     streamed: VecDeque<(Size, Box<dyn StreamedFrames>)>,
     tail: BytesMut,
+    /// The length of the previous tail, which predicts that of the next.
+    last_tail_bytes: usize,
     tail_messages: usize,
     tail_events: u64,
     bytes: usize,
@@ -107,6 +113,7 @@ pub(super) fn outbox(shared: Rc<OutboxShared>, client: Option<SocketAddr>) -> (O
         chunks: VecDeque::new(),
         streamed: VecDeque::new(),
         tail: BytesMut::new(),
+        last_tail_bytes: 0,
         tail_messages: 0,
         tail_events: 0,
         bytes: 0,
@@ -144,7 +151,8 @@ impl OutboxState {
     fn close_tail(&mut self, ends_message: bool) {
         if !self.tail.is_empty() {
             // The rest of a buffer keeps all of it allocated, so only a small buffer is used further.
-            let is_small = self.tail.capacity() < TAKEN_BYTES_MAX;
+            let is_small = self.tail.capacity() <= KEPT_BUFFER_BYTES_MAX;
+            self.last_tail_bytes = self.tail.len();
             let chunk = Chunk {
                 bytes: if is_small { self.tail.split() } else { std::mem::take(&mut self.tail) }.freeze(),
                 messages: self.tail_messages,
@@ -375,7 +383,8 @@ impl OutboxHandle {
 
         let total = HEAD_BYTES + length;
         if total < SHARE_BYTES_MIN {
-            state.tail.reserve(total);
+            let expected_bytes = if state.tail.is_empty() { state.last_tail_bytes } else { 0 };
+            state.tail.reserve(total.max(expected_bytes));
         }
         state.tail.put_slice(&head(length));
         let is_long = total > state.shared.limits.outbox_bytes;

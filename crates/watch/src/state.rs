@@ -27,7 +27,7 @@ use super::outbox::OutboxHandle;
 use super::pin::PinnedHistory;
 use super::publisher::{Published, PublisherShared, ThreadQueue};
 use super::slices::SlicedRevision;
-use super::{HeaderSource, WatchConfig, WatchPermits};
+use super::{HeaderSource, WATCHER_BYTES, WatchConfig, WatchPermits, WatcherMemory};
 
 /// Watchers that need the same revision next.
 #[derive(Default)]
@@ -84,6 +84,7 @@ pub(super) enum WatchEntry {
 
 pub(super) struct StreamState {
     pub(super) outbox: OutboxHandle,
+    pub(super) memory: Box<dyn WatcherMemory>,
     pub(super) watches: BTreeMap<i64, WatchEntry>,
     pub(super) next_id: i64,
     /// Watchers that wait for room in the outbox or for a delayed start, with the revision that each needs next.
@@ -116,8 +117,6 @@ pub(super) struct HubState {
     pub(super) queue: Arc<ThreadQueue>,
     catch_up: Rc<CatchUpSignal>,
     pub(super) watchers: Slab<Watcher>,
-    /// The total size of the keys and range ends of all watchers.
-    pub(super) key_bytes: usize,
     pub(super) streams: Slab<StreamState>,
     pub(super) groups: Slab<Group>,
     /// The groups of unsynced watchers that wait for their turn to read history, by the revision that they need next.
@@ -158,7 +157,6 @@ impl HubState {
             queue,
             catch_up,
             watchers: Slab::new(),
-            key_bytes: 0,
             streams: Slab::new(),
             groups,
             by_position: BTreeMap::new(),
@@ -465,9 +463,10 @@ impl HubState {
 
     // ---- streams and watchers ----
 
-    pub(super) fn open_stream(&mut self, outbox: OutboxHandle) -> usize {
+    pub(super) fn open_stream(&mut self, outbox: OutboxHandle, memory: Box<dyn WatcherMemory>) -> usize {
         let stream = self.streams.insert(StreamState {
             outbox,
+            memory,
             watches: BTreeMap::new(),
             next_id: 0,
             parked: BTreeMap::new(),
@@ -551,7 +550,7 @@ impl HubState {
             was_synced: false,
             parked_at: 0,
         });
-        self.key_bytes += added.key_bytes();
+        self.streams[stream].memory.add(added.memory_bytes());
 
         let watcher = watch.watcher;
         if waits {
@@ -686,7 +685,7 @@ impl HubState {
     /// Deletes a watcher from this thread. The caller must already have taken it out of event delivery.
     fn forget(&mut self, watcher: u32) -> Watcher {
         let removed = self.watchers.remove(watcher as usize);
-        self.key_bytes -= removed.key_bytes();
+        self.streams[removed.stream].memory.remove(removed.memory_bytes());
         removed
     }
 
@@ -912,8 +911,8 @@ impl HubState {
 }
 
 impl Watcher {
-    fn key_bytes(&self) -> usize {
-        self.key.len() + self.range_end().len()
+    fn memory_bytes(&self) -> usize {
+        WATCHER_BYTES + self.key.len() + self.range_end().len()
     }
 
     /// The end of the watched range, in the form of a watch request's `range_end`.

@@ -17,11 +17,11 @@ use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kvorum_store::watch::{Watch, WatchEnd, WatchFilters};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::WatchGate;
 use super::hub::WatchHub;
 use super::outbox::Outbox;
 use super::retries::Retries;
 use super::state::{HubState, NewWatcher};
+use super::{WatchGate, WatcherMemory};
 
 /// The watch id in responses that belong to no watcher.
 const NO_WATCH_ID: i64 = -1;
@@ -97,6 +97,7 @@ pub async fn serve_stream<R, E>(
     hub: Rc<WatchHub>,
     mut requests: R,
     outbox: Outbox,
+    memory: Box<dyn WatcherMemory>,
     gate: Rc<WatchGate>,
     retries: Rc<RefCell<Retries>>,
     interruption: impl Future<Output = E>,
@@ -104,7 +105,7 @@ pub async fn serve_stream<R, E>(
 where
     R: Stream<Item = Result<WatchRequest, E>> + Unpin,
 {
-    let index = hub.inner.change(|state| state.open_stream(outbox.handle()));
+    let index = hub.inner.change(|state| state.open_stream(outbox.handle(), memory));
     let stream = OpenStream { hub: &hub, index, gate: &*gate, retries: &retries, waiting: RefCell::default() };
 
     let interval = stream.progress_interval();
@@ -213,10 +214,9 @@ impl OpenStream<'_> {
         let revision = state.current_revision();
 
         let limits = &state.config.limits;
-        let key_bytes = request.key.len() + request.range_end.len();
         let is_full = state.watchers.len() >= limits.thread_watchers
             || state.streams[self.index].watches.len() >= limits.stream_watches
-            || (key_bytes > limits.key_bytes_floor && state.key_bytes + key_bytes > limits.thread_key_bytes);
+            || !state.streams[self.index].memory.has_room();
         let checked = match is_full {
             true => Err(EtcdError::RequestTooManyRequests.into()),
             false => self.check(&mut state.streams[self.index], &request),

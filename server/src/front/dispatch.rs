@@ -217,12 +217,15 @@ impl Dispatcher {
     fn spawn_composite(self: &Rc<Self>, method: CompositeMethod, call: Call, message: Bytes, mut respond: Responder) {
         let requester = self.context.core.audit.as_ref().and_then(|_| respond.requester());
         let this = Rc::clone(self);
-        tokio::task::spawn_local(Requester::work_for(requester, async move {
-            let (result, waits) =
-                task_waits::observe(this.answer_in_parts(method, &call, &message, &mut respond)).await;
-            respond.add_to_record(|record| record.record_task(waits));
-            this.context.replies.finish(call.method, respond, result);
-        }));
+        spawn_counted(
+            &Rc::clone(respond.account()),
+            Requester::work_for(requester, async move {
+                let (result, waits) =
+                    task_waits::observe(this.answer_in_parts(method, &call, &message, &mut respond)).await;
+                respond.add_to_record(|record| record.record_task(waits));
+                this.context.replies.finish(call.method, respond, result);
+            }),
+        );
     }
 
     /// Answers a call of the Lock or Election service by making calls of other services, its parts. Each part is
@@ -303,6 +306,9 @@ impl Dispatcher {
         // A stream need not wait for an election: it ends by itself if no leader comes.
         if LeaderCheck::of(core, &call) == LeaderCheck::Failed {
             return respond.fail(&EtcdError::NoLeader.into());
+        }
+        if !respond.account().has_room_for_streams() {
+            return self.context.replies.fail(call.method, respond, EtcdError::RequestTooManyRequests);
         }
 
         messages.count_in(&self.context.core.metrics, call.method);

@@ -12,7 +12,6 @@ use crate::front::dispatch::Dispatcher;
 use crate::front::resources::Resources;
 use crate::front::services::keep_alive::KeepAlive;
 use crate::front::services::kv::Kv;
-use crate::front::services::kv::txn_size::CopyLimit;
 use crate::front::services::watch::Watch;
 use crate::front::thread::{CallContext, Callers, FlushSignal, Proposals, Reads, Replies, attach_watch_hub};
 use crate::front::transport::Status;
@@ -21,7 +20,7 @@ use crate::member::core::Core;
 use crate::member::core::turns::CountedThread;
 use crate::member::hashes::HashLimiter;
 use crate::member::mailbox::{Mailbox, Reply};
-use crate::memory::Accounts;
+use crate::memory::{Accounts, Purpose};
 
 /// How often the thread looks for calls whose deadline has passed.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,7 +40,7 @@ pub fn start(
     let flush = Rc::new(FlushSignal::default());
     let proposals = Proposals::new(Arc::clone(core), worker, Rc::clone(&flush));
     let reads = Reads::new(Arc::clone(core), worker, Rc::clone(&flush));
-    let kv = Rc::new(Kv { context: Rc::clone(&context), proposals, reads, copy_limit: CopyLimit::of_this_process() });
+    let kv = Rc::new(Kv { context: Rc::clone(&context), proposals, reads });
 
     hub.tasks().into_iter().for_each(|task| spawn(core, task));
     spawn(core, flush_batches(flush, Rc::clone(&kv)));
@@ -92,9 +91,10 @@ async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
     }
 }
 
-/// Fails late reads, withdraws canceled writes, and reports to the member's records and its watchdog.
+/// Fails late reads, withdraws canceled writes, and reports to the member's budget, records and watchdog.
 async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accounts>) {
     let mut interval = tokio::time::interval(SWEEP_INTERVAL);
+    let mut unread_events = accounts.open(None).charge(Purpose::Call, 0);
     loop {
         interval.tick().await;
         for (read, waited) in kv.reads.take_late() {
@@ -102,6 +102,7 @@ async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accoun
         }
         kv.proposals.withdraw(|write| write.respond.is_abandoned());
         kv.context.replies.collect_activity(&hub);
+        unread_events.set(hub.limit_unread_bytes(kv.context.core.budget.unread_event_bytes_max()));
         accounts.report();
         kv.context.core.records.turns.count(CountedThread::Connections(worker));
     }

@@ -446,7 +446,7 @@ impl Core {
     /// A compaction keeps the deletions of its own revision, and no later compaction is possible before the next write.
     /// So deleted keys that linger for this reason do not keep that write out.
     pub fn is_index_full(&self) -> bool {
-        let bytes_max = self.budget.plan().index_max();
+        let bytes_max = self.budget.index_max();
         self.budget.index_bytes() >= bytes_max
             && (self.budget.lasting_index_bytes() >= bytes_max || !self.is_all_compacted())
     }

@@ -45,7 +45,7 @@ fn update_budget(core: &Core, plan: MemoryPlan, anonymous_bytes: u64) {
     let measured = Measurement {
         store: reader.resident(),
         connections: core.records.activity.connections(),
-        watchers: core.publisher.statistics().watchers.unsigned_abs(),
+        stream_bytes: budget.stream_bytes() as u64,
         anonymous_bytes,
     };
     budget.record_store(measured.store);
@@ -56,8 +56,9 @@ fn update_budget(core: &Core, plan: MemoryPlan, anonymous_bytes: u64) {
     let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     metrics.memory_limit_bytes.set(signed(plan.limit));
     metrics.memory_index_bytes.set(signed(measured.store.index_bytes));
-    metrics.memory_index_limit_bytes.set(signed(plan.index_max()));
+    metrics.memory_index_limit_bytes.set(signed(budget.index_max()));
     metrics.memory_values_bytes.set(signed(measured.store.value_bytes));
+    metrics.memory_streams_bytes.set(signed(measured.stream_bytes));
     metrics.memory_calls_bytes.set(signed(budget.call_bytes() as u64));
     metrics.memory_waiting_calls.set(signed(budget.reports().map(|report| report.waiting_calls as u64).sum()));
 }

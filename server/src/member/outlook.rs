@@ -354,7 +354,7 @@ impl Observer {
             of_calls("fullest thread", fullest, self.limits.thread_buffer_bytes),
             of_calls("all threads", budget.call_bytes(), capacity),
         ];
-        let (index_bytes, index_max) = (budget.lasting_index_bytes(), budget.plan().index_max());
+        let (index_bytes, index_max) = (budget.lasting_index_bytes(), budget.index_max());
         all.extend(
             (index_bytes > index_max / 2).then(|| reserve(Kind::Memory, reserves::INDEX, index_bytes, index_max)),
         );
@@ -366,9 +366,10 @@ impl Observer {
         let connections = core.records.activity.connections();
         let connections_max = core.budget.connections_max().min(limits.client_connections as u64);
         let watchers = core.publisher.most_watchers().unsigned_abs();
+        let fitting_watchers = (watchers.max(1) as f64 / core.budget.used_share_of_streams()).ceil() as u64;
         let mut all = vec![
             reserve(Kind::Connections, "client port", connections, connections_max),
-            reserve(Kind::Watchers, "fullest thread", watchers, limits.thread_watchers as u64),
+            reserve(Kind::Watchers, "fullest thread", watchers, fitting_watchers.min(limits.thread_watchers as u64)),
         ];
         let peers = self.bridge.transport().map(|transport| transport.connections());
         all.extend(peers.map(|(open, limit)| reserve(Kind::Connections, "peer port", open as u64, limit as u64)));

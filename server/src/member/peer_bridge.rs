@@ -426,7 +426,7 @@ impl PeerEvents for PeerBridge {
         let unsynced_bytes = core.raft().consensus().unpersisted_bytes();
         let waiting_bytes = (unsynced_bytes + core.shared.unapplied_bytes()) as u64;
         (waiting_bytes > 0 || core.backend.is_compacting())
-            && core.budget.index_bytes() + 2 * waiting_bytes >= core.budget.plan().index_max()
+            && core.budget.index_bytes() + 2 * waiting_bytes >= core.budget.index_max()
     }
 
     fn receive_snapshot(&self, message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>> {

@@ -105,7 +105,7 @@ async fn disarm_orphaned(core: &Core) {
 /// Whether this member has enough room to disarm its alarm.
 pub fn has_space_and_memory(core: &Core, refused_bytes: u64) -> bool {
     has_room(core.quota_use_bytes(), refused_bytes, core.config.store.quota_backend_bytes)
-        && has_room(core.budget.lasting_index_bytes(), 0, Some(core.budget.plan().index_max()))
+        && has_room(core.budget.lasting_index_bytes(), 0, Some(core.budget.index_max()))
 }
 
 /// Whether there is enough space that the refused request would not raise the alarm again at once.
@@ -163,7 +163,7 @@ async fn find_largest_prefixes(core: &Core, is_logged: bool) {
             current_db_size_in_use_bytes = core.backend.in_use_bytes(),
             quota_size_bytes = core.config.store.quota_backend_bytes.unwrap_or(0),
             index_memory_bytes = core.budget.index_bytes(),
-            index_memory_limit_bytes = core.budget.plan().index_max(),
+            index_memory_limit_bytes = core.budget.index_max(),
             largest_prefixes = text,
             "database space exceeded: delete keys and compact, above all what is under largest-prefixes"
         );

@@ -64,10 +64,9 @@ async fn guard(core: &Core) {
         }
 
         // The other members keep accepting writes while this one makes room.
-        let plan = core.budget.plan();
-        let index_max = core.budget.index_bytes() + plan.calls_min() / 2;
+        let index_max = core.budget.index_bytes() + core.budget.plan().calls_min() / 2;
         let overrun = async {
-            while core.budget.index_bytes() < index_max.max(plan.index_max()) {
+            while core.budget.index_bytes() < index_max.max(core.budget.index_max()) {
                 tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
             }
         };
@@ -114,7 +113,7 @@ async fn compact_ahead(core: &Core) {
 /// The used fraction of the backend quota or of the index's memory limit, whichever is larger.
 fn used_share(core: &Core) -> f64 {
     let of_quota = core.config.store.quota_backend_bytes.map(|quota| core.backend.in_use_bytes() as f64 / quota as f64);
-    of_quota.unwrap_or(0.0).max(core.budget.index_bytes() as f64 / core.budget.plan().index_max() as f64)
+    of_quota.unwrap_or(0.0).max(core.budget.index_bytes() as f64 / core.budget.index_max() as f64)
 }
 
 /// Takes one step towards more room, if that is still needed once other tasks have taken theirs. Returns false if no
@@ -134,7 +133,7 @@ async fn compact_if(core: &Core, is_needed: impl Fn() -> bool) -> bool {
         _ if oldest == newest => return false,
         true => (oldest + 1).midpoint(newest),
         // The operator has compacted to a large deletion. Only one more revision frees its keys.
-        false if core.budget.lasting_index_bytes() < core.budget.plan().index_max() / 10 * 9 => oldest + 1,
+        false if core.budget.lasting_index_bytes() < core.budget.index_max() / 10 * 9 => oldest + 1,
         false => return false,
     };
     if let Some(archive) = &core.archive {

@@ -172,12 +172,15 @@ impl Account {
         }
     }
 
-    /// Whether further calls of the connection are refused. A connection that holds little is never refused for what
-    /// others hold.
+    /// Whether further calls of the connection are refused.
     #[inline]
     pub fn is_full(&self) -> bool {
-        let free = || self.budget().capacity().saturating_sub(self.budget().call_bytes());
-        self.is_at_cap() || (self.bytes() >= LARGE_MESSAGE_BYTES_MIN && self.bytes() / 4 > free())
+        self.is_at_cap() || is_too_much(self.bytes(), || self.budget().free_for_calls())
+    }
+
+    /// Whether the connection may open another stream, or create another watcher.
+    pub fn has_room_for_streams(&self) -> bool {
+        !is_too_much(self.held.get()[Purpose::Stream as usize], || self.budget().free_for_streams())
     }
 
     /// Whether the connection has reached one of the fixed [`BufferLimits`].
@@ -235,6 +238,12 @@ impl Account {
     fn bytes(&self) -> usize {
         call_bytes(self.held.get())
     }
+}
+
+/// Whether a connection is refused more. One that holds little is never refused for what others hold.
+#[inline]
+fn is_too_much(held_bytes: usize, free_bytes: impl FnOnce() -> usize) -> bool {
+    held_bytes >= LARGE_MESSAGE_BYTES_MIN && held_bytes / 4 > free_bytes()
 }
 
 /// A [`Charge`] that may have to wait for its turn.

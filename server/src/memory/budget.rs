@@ -1,7 +1,7 @@
 //! What the whole member holds, and what is left for calls:
 //!
 //! ```text
-//! calls = limit - reserve - index - cached values - connections - watches
+//! calls = limit - reserve - index - cached values - connections - streams and watchers
 //! ```
 
 use std::net::SocketAddr;
@@ -13,12 +13,13 @@ use kvorum_store::Resident;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX, WATCHER_BYTES};
+use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX};
 
 /// Why a call holds memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Memory that needs no grant: what a client has sent unasked, the state of a waiting call, and a sort.
+    /// Memory that needs no grant: what a client has sent unasked, the state of a waiting call, a sort, and unread
+    /// watch events.
     Call,
     /// A reply or a large request that moves at the pace of its client.
     Transfer,
@@ -27,10 +28,12 @@ pub enum Purpose {
     Served,
     /// The copies of a write on its way through the log. The reserve covers them.
     Log,
+    /// An open stream or its watchers, which stay for as long as the client likes.
+    Stream,
 }
 
 /// A number of bytes for each [`Purpose`].
-pub(super) type Holdings = [usize; 4];
+pub(super) type Holdings = [usize; 5];
 
 /// What calls wait for. Whoever has a grant of a pool frees it without a further grant of that pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +45,7 @@ pub enum Pool {
 impl Pool {
     pub(super) const ALL: [Self; 2] = [Self::Memory, Self::Log];
 
-    pub(super) fn granted(self, [_, transfer, served, log]: Holdings) -> usize {
+    pub(super) fn granted(self, [_, transfer, served, log, _]: Holdings) -> usize {
         if self == Self::Log { log } else { transfer + served }
     }
 
@@ -51,7 +54,7 @@ impl Pool {
     }
 }
 
-pub(super) fn call_bytes([call, transfer, served, _]: Holdings) -> usize {
+pub(super) fn call_bytes([call, transfer, served, ..]: Holdings) -> usize {
     call + transfer + served
 }
 
@@ -60,7 +63,7 @@ pub(super) fn call_bytes([call, transfer, served, _]: Holdings) -> usize {
 pub struct Measurement {
     pub store: Resident,
     pub connections: u64,
-    pub watchers: u64,
+    pub stream_bytes: u64,
     /// The memory of the process according to the system.
     pub anonymous_bytes: u64,
 }
@@ -68,7 +71,7 @@ pub struct Measurement {
 impl Measurement {
     /// The memory that stays, without the cached values.
     pub fn fixed_bytes(&self) -> u64 {
-        self.store.index_bytes + self.connections * CONNECTION_BYTES + self.watchers * WATCHER_BYTES
+        self.store.index_bytes + self.connections * CONNECTION_BYTES + self.stream_bytes
     }
 }
 
@@ -87,13 +90,16 @@ pub struct ThreadReport {
 pub struct Budget {
     limit: AtomicU64,
     index_bytes: AtomicU64,
+    index_max: AtomicU64,
     lingering_bytes: AtomicU64,
     connections_max: AtomicU64,
     /// What all calls together may hold.
     capacity: AtomicUsize,
+    /// What calls that wait may borrow from the reserve, because the process does not use it.
+    overdraft: AtomicUsize,
     /// What the process has beyond all that is counted or reserved.
     unexplained: AtomicUsize,
-    pub(super) held: [AtomicUsize; 4],
+    pub(super) held: [AtomicUsize; 5],
     /// Signals that a waiting call may fit now.
     pub(super) changed: Notify,
     pub(super) reports: Vec<Mutex<ThreadReport>>,
@@ -116,11 +122,18 @@ impl Budget {
         self.unexplained.store(measured.anonymous_bytes.saturating_sub(explained) as usize, Relaxed);
         self.changed.notify_waiters();
 
-        // Connections may take half of the reserve too. If they need less than planned, as idle ones do, more fit.
-        let fitting_beside = |bytes| (plan.limit - plan.reserve() / 2).saturating_sub(bytes) / CONNECTION_BYTES;
-        let planned = fitting_beside(measured.store.index_bytes).max(CONNECTIONS_MIN);
-        let observed = measured.connections + fitting_beside(measured.anonymous_bytes);
-        self.connections_max.store(planned.max(observed), Relaxed);
+        self.index_max.store(plan.index_max().min(plan.shared().saturating_sub(measured.stream_bytes)), Relaxed);
+
+        // Rather than be refused, waiting calls and connections may take half of the reserve too.
+        let left_beside = |bytes| (plan.limit - plan.reserve() / 2).saturating_sub(bytes);
+        let unused = left_beside(measured.anonymous_bytes);
+        let overdraft = (self.call_bytes() as u64 + unused).saturating_sub(plan.calls(resident));
+        self.overdraft.store(overdraft.min(plan.reserve() / 2) as usize, Relaxed);
+
+        // If connections need less than planned, as idle ones do, more fit.
+        let planned = left_beside(measured.store.index_bytes + measured.stream_bytes) / CONNECTION_BYTES;
+        let observed = measured.connections + unused / CONNECTION_BYTES;
+        self.connections_max.store(planned.max(observed).max(CONNECTIONS_MIN), Relaxed);
     }
 
     pub fn record_store(&self, store: Resident) {
@@ -134,6 +147,11 @@ impl Budget {
 
     pub fn index_bytes(&self) -> u64 {
         self.index_bytes.load(Relaxed)
+    }
+
+    /// The size of the index at which writes are refused. Very many watchers lower it.
+    pub fn index_max(&self) -> u64 {
+        self.index_max.load(Relaxed)
     }
 
     /// The size of the index after one more compaction, even if that drops no further history.
@@ -157,6 +175,38 @@ impl Budget {
 
     pub fn call_bytes(&self) -> usize {
         call_bytes(self.holdings())
+    }
+
+    /// How much more the calls may hold before all large ones are refused.
+    pub(super) fn free_for_calls(&self) -> usize {
+        (self.capacity() + self.overdraft.load(Relaxed)).saturating_sub(self.call_bytes())
+    }
+
+    /// What the unread watch events of one thread may take. Further events are read from history later.
+    pub fn unread_event_bytes_max(&self) -> usize {
+        self.capacity() / 4 / self.reports.len()
+    }
+
+    pub fn stream_bytes(&self) -> usize {
+        self.held[Purpose::Stream as usize].load(Relaxed)
+    }
+
+    /// How much more the streams and watchers may take. They leave the index room to grow, so they alone stop no write.
+    pub(super) fn free_for_streams(&self) -> usize {
+        let beside_index = self.plan().calls(self.index_bytes()) as usize;
+        (beside_index / 8 * 7).saturating_sub(self.stream_bytes())
+    }
+
+    /// How much the streams and watchers have used of what a lone connection may take, where 1 is all.
+    pub fn used_share_of_streams(&self) -> f64 {
+        let used = self.stream_bytes() as f64;
+        used / ((used + self.free_for_streams() as f64) * 0.8)
+    }
+
+    /// The bytes of stored values that one transaction may write again, with `ignore_value`. That cannot be done in
+    /// slices, and they are in memory twice until the database has committed them.
+    pub fn copied_bytes_max(&self) -> u64 {
+        (self.plan().limit / 5).min((self.capacity() + self.overdraft.load(Relaxed)) as u64 / 3)
     }
 
     pub fn granted(&self, pool: Pool) -> usize {

@@ -11,7 +11,7 @@ const UNREPORTED_BYTES_MAX: usize = 64 * 1024;
 
 /// [`Holdings`] that change.
 #[derive(Default)]
-pub(super) struct Counts([Cell<usize>; 4]);
+pub(super) struct Counts([Cell<usize>; 5]);
 
 impl Counts {
     pub(super) fn get(&self) -> Holdings {

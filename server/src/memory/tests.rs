@@ -141,9 +141,22 @@ fn a_connection_that_waits_for_the_disk_has_not_stalled() {
 fn only_connections_that_hold_much_are_refused() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let mut held = [0, 4 * MIB, 1_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
+    held[0].account().budget().update(PLAN, &Measurement { anonymous_bytes: PLAN.reserve(), ..Measurement::default() });
     for (flood_mib, refused) in [(137, 0), (138, 1), (170, 1), (172, 2), (0, 0)] {
         held[0].set(flood_mib * MIB);
         assert_eq!(held.iter().filter(|charge| charge.account().is_full()).count(), refused, "{flood_mib}");
+    }
+}
+
+#[test]
+fn waiting_calls_borrow_only_what_the_process_does_not_use() {
+    let waiting = Account::for_test().charge(Purpose::Call, 20 * MIB);
+    let plan = MemoryPlan { limit: 256 << 20 };
+    let store = Resident { index_bytes: plan.index_max(), ..Resident::default() };
+    for (anonymous_mib, is_refused) in [(180, false), (203, false), (204, true)] {
+        let measured = Measurement { store, anonymous_bytes: anonymous_mib << 20, ..Measurement::default() };
+        waiting.account().budget().update(plan, &measured);
+        assert_eq!(waiting.account().is_full(), is_refused, "{anonymous_mib} MiB");
     }
 }
 

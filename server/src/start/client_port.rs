@@ -94,11 +94,7 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
         watch: WatchConfig {
             progress_interval: config.requests.watch_progress_notify_interval,
             fragment_bytes: request_bytes.saturating_add(FRAGMENT_OVERHEAD_BYTES),
-            limits: WatchLimits {
-                thread_bytes: kvorum_config::memory::unread_event_bytes_max(worker_count(config))
-                    .min(WatchLimits::default().thread_bytes),
-                ..WatchLimits::default()
-            },
+            limits: WatchLimits::default(),
         },
         connections_max: config
             .requests

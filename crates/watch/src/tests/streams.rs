@@ -574,13 +574,13 @@ fn watches_of_a_stream_and_of_a_thread_are_bounded() {
 }
 
 #[test]
-fn long_keys_of_a_thread_are_bounded() {
+fn watchers_and_their_keys_take_memory_until_they_end() {
     run(|| async {
-        let limits = WatchLimits { thread_key_bytes: 1_000, ..WatchLimits::default() };
-        let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+        let world = World::new(WatchConfig::default());
+        world.free_bytes.set(2_500);
         for _ in 0..2 {
             let mut client = world.client();
-            for (bytes, is_refused) in [(600, false), (401, true), (400, false), (257, true), (256, false)] {
+            for (bytes, is_refused) in [(600, false), (600, false), (101, false), (101, true)] {
                 let key = vec![1; bytes - 100].into();
                 let range_end = vec![2; 100].into();
                 client.watch(WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() });
@@ -590,6 +590,7 @@ fn long_keys_of_a_thread_are_bounded() {
                 client.cancel(id);
                 assert!(client.next().await.canceled);
             }
+            assert_eq!(world.free_bytes.get(), 2_500);
         }
     });
 }

@@ -1,6 +1,6 @@
 //! Test helpers: a store that is a list of batches, a hub on top of it, and clients that decode their responses.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -26,7 +26,8 @@ use super::super::history::{
     HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, SliceRequest,
 };
 use super::super::{
-    HeaderSource, OutboxReceiver, Retries, StreamEnd, WatchConfig, WatchHub, WatchPermits, WatchPublisher, serve_stream,
+    HeaderSource, OutboxReceiver, Retries, StreamEnd, WatchConfig, WatchHub, WatchPermits, WatchPublisher,
+    WatcherMemory, serve_stream,
 };
 
 pub(super) const TERM: u64 = 7;
@@ -200,12 +201,14 @@ pub(super) struct World {
     pub(super) publisher: WatchPublisher,
     pub(super) hub: Rc<WatchHub>,
     permits: Rc<Permits>,
+    /// The memory that is left for the watchers of all streams.
+    pub(super) free_bytes: Rc<Cell<isize>>,
 }
 
 /// The permissions of `reader`, who may read only keys below this one.
 #[derive(Default)]
 struct Permits {
-    generation: std::cell::Cell<u64>,
+    generation: Cell<u64>,
     below: std::cell::RefCell<String>,
 }
 
@@ -218,6 +221,20 @@ impl WatchPermits for Permits {
         let below = self.below.borrow();
         let last = if range_end.is_empty() { key } else { range_end };
         user == Some("reader") && key < below.as_bytes() && last <= below.as_bytes() && range_end != [0]
+    }
+}
+
+impl WatcherMemory for Rc<Cell<isize>> {
+    fn has_room(&self) -> bool {
+        self.get() > 0
+    }
+
+    fn add(&mut self, bytes: usize) {
+        self.update(|free| free - bytes.cast_signed());
+    }
+
+    fn remove(&mut self, bytes: usize) {
+        self.update(|free| free + bytes.cast_signed());
     }
 }
 
@@ -234,7 +251,7 @@ impl World {
         for task in hub.tasks() {
             tokio::task::spawn_local(task);
         }
-        Self { store, publisher, hub, permits }
+        Self { store, publisher, hub, permits, free_bytes: Rc::new(Cell::new(isize::MAX)) }
     }
 
     /// Restricts `reader` to keys below this one.
@@ -284,6 +301,7 @@ impl World {
             Rc::clone(&self.hub),
             Requests(incoming),
             outbox,
+            Box::new(Rc::clone(&self.free_bytes)),
             Rc::new(|_, _| Ok(Some("reader".into()))),
             retries,
             std::future::pending(),

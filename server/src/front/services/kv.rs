@@ -5,7 +5,7 @@ pub mod log_entry;
 mod pending_reply;
 pub mod range_reply;
 mod store_reply;
-pub mod txn_size;
+mod txn_size;
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -27,13 +27,11 @@ use crate::limits::COUNTED_REQUEST_BYTES_MIN;
 use crate::memory::{Charge, Grant, Pool, Purpose};
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
 use store_reply::{ReplyOwner, StoreReply};
-use txn_size::CopyLimit;
 
 pub struct Kv {
     pub context: Rc<CallContext>,
     pub proposals: Proposals<PendingWrite>,
     pub reads: Reads<PendingRead>,
-    pub copy_limit: CopyLimit,
 }
 
 /// A call that waits for its log entry to be applied.
@@ -62,7 +60,7 @@ enum ReadRequest {
 enum Work {
     Read(ReadRequest),
     Write(WriteRequest),
-    /// A transaction that may be proposed only if it passes the [`CopyLimit`].
+    /// A transaction that may be proposed only if it passes [`txn_size::check_copies`].
     CopyingTxn(WriteRequest, TxnRequest),
     /// A write of this cost exceeds the quota or the memory. If no room can be made, that raises the NOSPACE alarm as
     /// in etcd, unless its caller may not write.
@@ -173,7 +171,7 @@ impl Kv {
             nested_bytes,
             ..WriteRequest::new(TXN_TAG, RequestKind::Txn, canonical_txn(&request, message))
         };
-        if self.copy_limit.needs_check(&self.context.core, &request) {
+        if txn_size::may_copy_too_much(&self.context.core, &request) {
             self.context.callers.check_txn(call, &request)?;
             return Ok(Work::CopyingTxn(write, request));
         }
@@ -187,7 +185,7 @@ impl Kv {
         txn: TxnRequest,
         mut respond: Responder,
     ) {
-        let checked = respond.unless_canceled(self.copy_limit.check(&self.context.core, txn)).await;
+        let checked = respond.unless_canceled(txn_size::check_copies(&self.context.core, txn)).await;
         match checked.unwrap_or_else(|| Err(Status::canceled())) {
             Ok(()) => self.propose(&call, write, respond),
             Err(status) => self.context.replies.fail(call.method, respond, status),

@@ -23,8 +23,9 @@ use prost::Message;
 use super::watch::Watch;
 use crate::front::thread::left_behind;
 use crate::front::transport::{Call, ReplyPart, Responder, Status};
+use crate::limits::STREAM_BYTES;
 use crate::member::core::Core;
-use crate::memory::Account;
+use crate::memory::{Account, Purpose};
 
 /// Authorizes a unary call and passes it to its service.
 pub type BeginPart<'a> = dyn Fn(Call, Bytes, Responder) + 'a;
@@ -95,7 +96,9 @@ impl<'a> Parts<'a> {
         // The stream of requests stays open, and with it the watches.
         let requests = iter(requests).chain(pending());
         let hub = Rc::clone(&self.watch.hub);
-        let service = Box::pin(serve_stream(hub, requests, outbox, gate, Rc::default(), left_behind(self.core)));
+        let memory = Box::new(self.account.charge(Purpose::Stream, STREAM_BYTES));
+        let service =
+            Box::pin(serve_stream(hub, requests, outbox, memory, gate, Rc::default(), left_behind(self.core)));
         Events { service, receiver, responses: Unframer::default(), events: VecDeque::new() }
     }
 }

@@ -16,12 +16,13 @@ use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Credentials, Identity};
 use kvorum_store::{Access, Caller};
 use kvorum_telemetry::activity::Load;
-use kvorum_watch::{OutboxReceiver, Retries, StreamEnd, WatchGate, WatchHub, reason, serve_stream};
+use kvorum_watch::{OutboxReceiver, Retries, StreamEnd, WatchGate, WatchHub, WatcherMemory, reason, serve_stream};
 use tokio::sync::oneshot;
 
 use crate::front::thread::{CallContext, interruption, left_behind, refusal_while_left_behind};
 use crate::front::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed};
 use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
+use crate::memory::{Charge, Purpose};
 
 /// The request halves of one connection's Watch streams. The connection's task reads them at the end of the turn in
 /// which it received the client's bytes; proposals of that turn are made afterwards. So a watch sees a put that was
@@ -113,6 +114,20 @@ impl Stream for Requests {
     }
 }
 
+impl WatcherMemory for Charge {
+    fn has_room(&self) -> bool {
+        self.account().has_room_for_streams()
+    }
+
+    fn add(&mut self, bytes: usize) {
+        self.set(self.bytes() + bytes);
+    }
+
+    fn remove(&mut self, bytes: usize) {
+        self.set(self.bytes() - bytes);
+    }
+}
+
 pub struct Watch {
     pub context: Rc<CallContext>,
     pub hub: Rc<WatchHub>,
@@ -121,6 +136,7 @@ pub struct Watch {
 impl Watch {
     /// Starts a Watch stream, which lasts until the client disconnects, or the member stops or is left behind.
     pub fn begin(self: &Rc<Self>, call: Call, messages: MessageReader, respond: Responder, streams: &WatchStreams) {
+        let memory = Box::new(respond.account().charge(Purpose::Stream, 0));
         let Some(stream) = respond.stream_of(self.context.core.history_name()) else { return };
         let (outbox, receiver) = self.hub.outbox(call.client);
         let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
@@ -141,7 +157,10 @@ impl Watch {
             let core = &watch.context.core;
             let end = match refusal_while_left_behind(core).await {
                 Some(status) => StreamEnd::Interrupted(status),
-                None => serve_stream(Rc::clone(&watch.hub), requests, outbox, gate, retries, left_behind(core)).await,
+                None => {
+                    serve_stream(Rc::clone(&watch.hub), requests, outbox, memory, gate, retries, left_behind(core))
+                        .await
+                }
             };
             // The task that sends the responses may have ended already.
             drop(ended.send(end));

@@ -27,7 +27,7 @@ use super::inflate_turns::{InflateTurns, Turn};
 use super::payload::Payload;
 use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 use super::stream_meter::StreamMeter;
-use crate::limits::COUNTED_REQUEST_BYTES_MIN;
+use crate::limits::{COUNTED_REQUEST_BYTES_MIN, STREAM_BYTES};
 use crate::memory::{Account, Charge, Purpose};
 
 pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
@@ -130,9 +130,10 @@ impl Responder {
         }
     }
 
-    /// Counts the call in the metrics as a stream.
+    /// Counts the call as a stream, in the metrics and in the memory of its connection.
     pub fn set_meter(&mut self, meter: StreamMeter) {
         self.meter = Some(Box::new(meter));
+        self.count_request(Purpose::Stream, STREAM_BYTES);
     }
 
     /// Counts the memory of a request until it is answered. A call holds its request while it waits, for example for a
@@ -224,7 +225,9 @@ impl Responder {
             }
             Receiver::Member(sender) => StreamSink::Member(sender),
         };
-        Some(StreamResponder { sink, trace, meter: self.meter })
+        // A unary call must not keep the grant of its request while its reply waits for another.
+        let _held = self.request.filter(|_| self.meter.is_some());
+        Some(StreamResponder { sink, trace, meter: self.meter, _held })
     }
 }
 
@@ -234,6 +237,7 @@ pub struct StreamResponder {
     /// Ends the span of a traced call when it is dropped.
     trace: Option<StreamTrace>,
     meter: Option<Box<StreamMeter>>,
+    _held: Option<Box<Charge>>,
 }
 
 /// Where the responses of a streaming call go.

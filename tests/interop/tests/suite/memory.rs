@@ -14,7 +14,7 @@ use kvorum_testkit::client::{key_range, put, watch_all, whole_range};
 use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::wait::{until, until_value};
 use kvorum_testkit::{Client, command, http, tools, usage};
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::containers::with_mounts;
 
@@ -90,6 +90,20 @@ async fn delete_all(client: &Client) -> i64 {
 
 async fn until_writable(client: &Client) {
     until("the alarm ends", async || client.try_put(put("a", "1")).await).await;
+}
+
+fn watch_client(member: &Member) -> pb::watch_client::WatchClient<Channel> {
+    pb::watch_client::WatchClient::new(Endpoint::from_shared(member.url().to_owned()).expect("a URL").connect_lazy())
+}
+
+fn creation(create: pb::WatchCreateRequest) -> pb::WatchRequest {
+    pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
+}
+
+async fn assert_serves_a_watch(member: &Member) {
+    let mut watch = member.client().watch(watch_all()).await;
+    member.client().put("quiet", "1").await;
+    assert_eq!(watch.next().await.events.len(), 1);
 }
 
 #[tokio::test]
@@ -177,6 +191,69 @@ async fn a_burst_of_more_writes_than_fit_into_memory_is_served() {
 }
 
 #[tokio::test]
+async fn a_client_that_leaks_watches_is_refused_alone() {
+    let Some((member, peak)) = start() else { return };
+    let create = pb::WatchCreateRequest { key: vec![b'k'; 2_000].into(), ..Default::default() };
+    let requests = tokio_stream::iter(std::iter::repeat_n(creation(create), 70_000));
+    let mut leak = watch_client(&member).watch(requests).await.expect("a stream").into_inner();
+    let mut refusals = Vec::new();
+    for _ in 0..70_000 {
+        let response = leak.message().await.expect("no error").expect("no end");
+        refusals.extend(response.canceled.then_some(response.cancel_reason));
+    }
+    peak.check();
+    assert!((50_000..60_000).contains(&refusals.len()), "{} were refused", refusals.len());
+    assert!(refusals.iter().all(|reason| reason == EtcdError::RequestTooManyRequests.text()));
+    assert_serves_a_watch(&member).await;
+
+    // Keys get what the watchers have left, and the rest once those are gone.
+    fill(&member.client()).await;
+    drop(leak);
+    until_writable(&member.client()).await;
+    peak.check();
+}
+
+#[tokio::test]
+async fn a_client_that_leaks_streams_is_refused_alone() {
+    let Some((member, peak)) = start() else { return };
+    let mut client = watch_client(&member);
+    let mut leaked = Vec::new();
+    let refusal = loop {
+        match client.watch(tokio_stream::pending()).await {
+            Ok(stream) => leaked.push(stream),
+            Err(refusal) => break refusal,
+        }
+        if leaked.len() > 4_000 {
+            peak.check();
+        }
+    };
+    assert_eq!(refusal.message(), EtcdError::RequestTooManyRequests.text());
+    assert!(leaked.len() > 4_000, "{} streams", leaked.len());
+    assert_serves_a_watch(&member).await;
+}
+
+#[tokio::test]
+async fn idle_connections_keep_no_buffer_of_their_last_burst() {
+    let Some((member, _)) = start() else { return };
+    for number in 0..15 {
+        member.client().put(&number.to_string(), vec![b'v'; 3_000]).await;
+    }
+    let anonymous_bytes = || usage::memory(member.process_id()).expect("the member runs").anonymous_bytes;
+    let before = anonymous_bytes();
+
+    let mut idle = Vec::new();
+    for _ in 0..300 {
+        let client = Client::new(member.url());
+        let mut watch = client.watch(pb::WatchCreateRequest { start_revision: 1, ..watch_all() }).await;
+        assert_eq!(watch.next().await.events.len(), 15);
+        join_all((0..20).map(|_| client.get("0"))).await;
+        idle.push(watch);
+    }
+    let each = anonymous_bytes().saturating_sub(before) / 300;
+    assert!(each < 100_000, "a connection keeps {each} bytes");
+}
+
+#[tokio::test]
 async fn watchers_that_never_read_their_history_delay_no_other_one() {
     let Some((member, peak)) = start() else { return };
     for batch in 0..3 {
@@ -186,9 +263,8 @@ async fn watchers_that_never_read_their_history_delay_no_other_one() {
     let endpoint = Endpoint::from_shared(member.url().to_owned()).expect("a URL").initial_stream_window_size(65_535);
     let watch = async |start_revision| {
         let create = pb::WatchCreateRequest { start_revision, prev_kv: true, ..watch_all() };
-        let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let mut client = pb::watch_client::WatchClient::new(endpoint.connect_lazy());
-        client.watch(tokio_stream::once(request)).await.expect("a stream").into_inner()
+        client.watch(tokio_stream::once(creation(create))).await.expect("a stream").into_inner()
     };
 
     let mut stalled = Vec::new();

@@ -28,33 +28,25 @@ pub fn nested_bytes(txn: &TxnRequest) -> usize {
     bytes.sum()
 }
 
-/// Limits the stored values that the puts of one transaction write again, because they have `ignore_value`.
-#[derive(Clone, Copy)]
-pub struct CopyLimit {
-    bytes_max: u64,
+/// Whether the transaction would fail [`check_copies`] if each value was as large as a request can be.
+pub fn may_copy_too_much(core: &Core, txn: &TxnRequest) -> bool {
+    let copies = sum_over_puts(txn, &|put| put.ignore_value.into());
+    copies.saturating_mul(core.config.requests.max_request_bytes) > core.budget.copied_bytes_max()
 }
 
-impl CopyLimit {
-    pub fn of_this_process() -> Self {
-        Self { bytes_max: kvorum_config::memory::copied_value_bytes_max() as u64 }
-    }
+/// Fails with "request is too large" if the puts with `ignore_value` would copy too many bytes of stored values.
+pub async fn check_copies(core: &Core, txn: TxnRequest) -> Result<(), Status> {
+    // Apply all committed writes first, or this member could measure outdated values.
+    core.linearize().await?;
 
-    /// Whether the transaction would exceed the limit if each of its values was as large as a request can be.
-    pub fn needs_check(self, core: &Core, txn: &TxnRequest) -> bool {
-        let copies = sum_over_puts(txn, &|put| put.ignore_value.into());
-        copies.saturating_mul(core.config.requests.max_request_bytes) > self.bytes_max
-    }
-
-    /// Fails with "request is too large" if the puts with `ignore_value` would copy too many bytes of stored values.
-    pub async fn check(self, core: &Core, txn: TxnRequest) -> Result<(), Status> {
-        // Apply all committed writes first, or this member could measure outdated values.
-        core.linearize().await?;
-
-        // An unreadable value counts as empty, because a fault of this member's disk is no reason to refuse a write.
-        let reader = core.reader.clone();
-        let size = move |key: &[u8]| reader.current_size(key).unwrap_or(0) as u64;
-        let sum = move || sum_over_puts(&txn, &|put| if put.ignore_value { size(&put.key) } else { 0 });
-        if on_reader_pool(sum).await? > self.bytes_max { Err(EtcdError::RequestTooLarge.into()) } else { Ok(()) }
+    // An unreadable value counts as empty, because a fault of this member's disk is no reason to refuse a write.
+    let reader = core.reader.clone();
+    let size = move |key: &[u8]| reader.current_size(key).unwrap_or(0) as u64;
+    let sum = move || sum_over_puts(&txn, &|put| if put.ignore_value { size(&put.key) } else { 0 });
+    if on_reader_pool(sum).await? > core.budget.copied_bytes_max() {
+        Err(EtcdError::RequestTooLarge.into())
+    } else {
+        Ok(())
     }
 }
 

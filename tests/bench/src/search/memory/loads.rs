@@ -55,6 +55,10 @@ pub enum Load {
     StalledWatches {
         connections: usize,
     },
+    /// Watches that are never canceled, with more keys than a small member can hold. They may be refused.
+    LeakedWatches {
+        connections: usize,
+    },
     DeleteAll {
         watchers: usize,
     },
@@ -66,10 +70,11 @@ impl Load {
     pub fn draw(random: &mut Random) -> Self {
         let connections = pick(random, &[1, 10, 300]);
         let is_stalled = random.chance(500);
-        match random.below(5) {
+        match random.below(6) {
             0 | 1 => Self::Puts { connections, calls: 300, bytes: pick(random, &[5_000, 60_000, 300_000, 1_000_000]) },
             2 => Self::Reads { connections, calls: 300, is_stalled },
             3 => Self::Lists { connections: connections.min(100), is_stalled },
+            4 => Self::LeakedWatches { connections },
             _ => Self::StalledWatches { connections },
         }
     }
@@ -94,6 +99,7 @@ impl Load {
                 read(connect(url, connections, is_stalled), connections, page, is_stalled).await
             }
             Self::StalledWatches { connections } => watch_without_reading(url, connections, 1).await,
+            Self::LeakedWatches { connections } => leak_watches(url, connections).await,
             Self::DeleteAll { watchers } => {
                 let all = pb::DeleteRangeRequest { key: all_keys.key, range_end: all_keys.range_end, prev_kv: false };
                 let deleted = client.kv().delete_range(all).await?.into_inner();
@@ -155,14 +161,33 @@ async fn read(channels: Vec<Channel>, calls: usize, request: pb::RangeRequest, i
 }
 
 async fn watch_without_reading(url: &str, connections: usize, start_revision: i64) -> Result<(), Status> {
-    let create = pb::WatchCreateRequest { start_revision, prev_kv: true, ..watch_all() };
-    let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let request = creation(pb::WatchCreateRequest { start_revision, prev_kv: true, ..watch_all() });
     let _unread = try_join_all(connect(url, connections, false).into_iter().map(async |channel| {
         pb::watch_client::WatchClient::new(channel).watch(tokio_stream::once(request.clone())).await
     }))
     .await?;
     tokio::time::sleep(STALL_TIME).await;
     Ok(())
+}
+
+async fn leak_watches(url: &str, connections: usize) -> Result<(), Status> {
+    let request = creation(pb::WatchCreateRequest { key: vec![b'w'; 2_000].into(), ..Default::default() });
+    let watches = 120_000 / connections;
+    let leak = async |channel| {
+        let requests = tokio_stream::iter(std::iter::repeat_n(request.clone(), watches));
+        let mut responses = pb::watch_client::WatchClient::new(channel).watch(requests).await?.into_inner();
+        for _ in 0..watches {
+            responses.message().await?;
+        }
+        Ok::<_, Status>(responses)
+    };
+    let _leaked = try_join_all(connect(url, connections, false).into_iter().map(leak)).await?;
+    tokio::time::sleep(STALL_TIME).await;
+    Ok(())
+}
+
+fn creation(create: pb::WatchCreateRequest) -> pb::WatchRequest {
+    pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
 }
 
 async fn recover(client: &Client) -> Result<(), Status> {
