@@ -43,9 +43,7 @@ const _: () = assert!(size_of::<KeyEntry>() <= 56);
 
 #[derive(Debug, Default)]
 struct ColdFields {
-    /// All revisions of the key including the latest; empty if the key has only one revision. After
-    /// `KeyEntry::delete_in_place`, the tombstone is missing here, because the `KeyEntry` itself holds it and the last
-    /// put.
+    /// All revisions of the key except a [`KeyEntry::packed_tombstone`]; empty if that leaves only one.
     stamps: Stamps,
     lease: LeaseId,
 }
@@ -80,8 +78,7 @@ impl KeyEntry {
         self.content.numbers_mut().set_head(head);
     }
 
-    /// Whether [`Self::delete_in_place`] has deleted the key. The latest revision is then a tombstone that is not in
-    /// [`ColdFields::stamps`], and the fields `create_revision` and `version` hold the preceding put in packed form.
+    /// Whether the latest revision is a [`Self::packed_tombstone`], which is not in [`ColdFields::stamps`].
     #[inline]
     fn is_deleted_in_place(&self) -> bool {
         self.content.numbers().is_deleted_in_place()
@@ -186,30 +183,28 @@ impl KeyEntry {
 
     /// Deletes an existing key without allocating or freeing memory, which keeps bulk deletions fast.
     ///
-    /// The value stays in memory until [`Self::free_deleted_value`]. The last put's revision, create revision and
-    /// version (its stamp) are packed into `create_revision` and `version`, which a tombstone does not need. Only if
-    /// one of its numbers does not fit into 32 bits does the put go into the list of stamps, which allocates.
+    /// The value stays in memory until [`Self::free_deleted_value`].
     #[inline]
     pub(crate) fn delete_in_place(&mut self, revision: Revision) {
-        let pack = |high: i64, low: i64| {
-            Some(i64::from(u32::try_from(high).ok()?) << 32 | i64::from(u32::try_from(low).ok()?))
-        };
-        let when = pack(revision.main.wrapping_sub(self.main), self.sub());
-        match when.zip(pack(self.main.wrapping_sub(self.create_revision), self.version)) {
-            Some((create_revision, version)) => {
-                self.set_latest(Stamp { revision, create_revision, version });
-                self.content.numbers_mut().set_deleted_in_place(true);
-            }
-            None => self.push_stamp(Stamp::tombstone(revision)),
-        }
-
+        self.push_stamp(Stamp::tombstone(revision));
         if let Some(cold) = &mut self.cold {
             cold.lease = LeaseId::NONE;
         }
     }
 
-    /// The revision, create revision and version of the key's last put, if [`Self::delete_in_place`] has deleted the
-    /// key and packed them into the entry. `None` otherwise.
+    /// A tombstone that carries the key's last put in `create_revision` and `version`, which it does not need. So a
+    /// deletion takes no memory, and a full member can make room. `None` if a number does not fit into 32 bits.
+    #[inline]
+    fn packed_tombstone(&self, revision: Revision) -> Option<Stamp> {
+        let pack = |high: i64, low: i64| {
+            Some(i64::from(u32::try_from(high).ok()?) << 32 | i64::from(u32::try_from(low).ok()?))
+        };
+        let create_revision = pack(revision.main.wrapping_sub(self.main), self.sub())?;
+        let version = pack(self.main.wrapping_sub(self.create_revision), self.version)?;
+        Some(Stamp { revision, create_revision, version })
+    }
+
+    /// The put that a [`Self::packed_tombstone`] carries.
     fn deleted_put(&self) -> Option<Stamp> {
         let unpack = |packed: i64| (i64::from((packed >> 32) as u32), i64::from(packed as u32));
         self.is_deleted_in_place().then(|| {
@@ -266,17 +261,14 @@ impl KeyEntry {
         older
     }
 
-    /// Inserts revisions that are older than the latest. This rewrites the whole list of revisions.
+    /// Inserts revisions that are older than the latest. This rebuilds the entry, without its value and its head.
     pub(crate) fn insert_older(&mut self, mut older: Vec<Stamp>) {
         older.sort_unstable_by_key(|stamp| stamp.revision);
         let mut older = older.into_iter().peekable();
-        let mut stamps = Stamps::default();
-        let mut last: Option<Stamp> = None;
-        let mut push = |stamp: Stamp| {
-            if let Some(last) = last.replace(stamp) {
-                assert!(last.revision < stamp.revision, "revisions of a key must be ascending");
-                stamps.push(&last, &stamp);
-            }
+        let mut rebuilt: Option<Self> = None;
+        let mut push = |stamp: Stamp| match &mut rebuilt {
+            Some(entry) => entry.push_stamp(stamp),
+            None => rebuilt = Some(Self::new(self.key(), None, stamp, self.lease())),
         };
 
         for known in self.oldest_first() {
@@ -285,7 +277,7 @@ impl KeyEntry {
             }
             push(known);
         }
-        self.cold.get_or_insert_default().stamps = stamps;
+        *self = rebuilt.expect("a key has a revision");
     }
 
     /// The memory that the entry takes if its value is not in memory.
@@ -308,7 +300,7 @@ impl KeyEntry {
         // The allocator has four sizes between two powers of two, and does not fill its pages completely.
         let size_step = (self.key().len().next_power_of_two() / 8).max(16);
         let key_bytes = ((self.key().len() + size_step - 1) & !(size_step - 1)) / 16 * 17;
-        let copies = if key_bytes > SHORT_KEY_BYTES_MAX { 2 } else { 1 };
+        let copies = if self.key().len() > SHORT_KEY_BYTES_MAX { 2 } else { 1 };
         let cold_bytes = self.cold.as_ref().map_or(0, |cold| {
             let lease_bytes = if cold.lease == LeaseId::NONE { 0 } else { ATTACHMENT_BYTES + key_bytes };
             size_of::<ColdFields>() + 2 * cold.stamps.len_bytes() + lease_bytes
@@ -326,11 +318,10 @@ impl KeyEntry {
         self.cold.as_ref().map_or(0, |cold| cold.stamps.len_bytes())
     }
 
-    /// The revisions of a key that [`Self::delete_in_place`] has not deleted.
     fn oldest_first(&self) -> impl Iterator<Item = Stamp> {
-        debug_assert!(!self.is_deleted_in_place());
-        let only = (self.packed_bytes() == 0).then(|| self.latest());
-        self.cold.iter().flat_map(|cold| cold.stamps.oldest_first()).chain(only)
+        let unlisted = (self.packed_bytes() == 0).then(|| self.deleted_put().unwrap_or_else(|| self.latest()));
+        let tombstone = self.is_deleted_in_place().then(|| self.latest());
+        self.cold.iter().flat_map(|cold| cold.stamps.oldest_first()).chain(unlisted).chain(tombstone)
     }
 
     /// Drops up to `limit` of the revisions that a compaction at `at` makes unreachable, oldest first, and passes each
@@ -391,16 +382,25 @@ impl KeyEntry {
         std::iter::once(self.latest()).chain(self.deleted_put()).chain(older)
     }
 
+    #[inline]
     fn push_stamp(&mut self, stamp: Stamp) {
         self.unpack_deleted_put();
         let previous = self.latest();
         assert!(previous.revision < stamp.revision, "revisions of a key must be ascending");
-        self.cold.get_or_insert_default().stamps.push(&previous, &stamp);
-        self.set_latest(stamp);
+
+        if stamp == Stamp::tombstone(stamp.revision)
+            && !previous.is_tombstone()
+            && let Some(packed) = self.packed_tombstone(stamp.revision)
+        {
+            self.set_latest(packed);
+            self.content.numbers_mut().set_deleted_in_place(true);
+        } else {
+            self.cold.get_or_insert_default().stamps.push(&previous, &stamp);
+            self.set_latest(stamp);
+        }
     }
 
-    /// If `delete_in_place` has deleted the key, moves the packed last put and the tombstone into the key's ordinary
-    /// list of revisions.
+    /// Moves a [`Self::packed_tombstone`] and its put into the key's ordinary list of revisions.
     fn unpack_deleted_put(&mut self) {
         if let Some(put) = self.deleted_put() {
             let tombstone = self.latest();

@@ -68,7 +68,12 @@ impl Peak {
 
 /// Puts 300 KB of keys.
 fn long_keys(batch: usize) -> pb::TxnRequest {
-    let key = |number| pb::request_op::Request::RequestPut(put(&format!("{batch}/{number:03000}"), ""));
+    keys(batch, 3_000)
+}
+
+/// Puts 100 keys, each with a number of so many digits.
+fn keys(batch: usize, digits: usize) -> pb::TxnRequest {
+    let key = |number| pb::request_op::Request::RequestPut(put(&format!("{batch}/{number:0digits$}"), ""));
     let success = (0..100).map(|number| pb::RequestOp { request: Some(key(number)) }).collect();
     pb::TxnRequest { success, ..Default::default() }
 }
@@ -320,6 +325,25 @@ async fn unread_streams_of_a_few_connections_leave_room_for_others() {
     }
     assert_eq!(member.client().get("large/0").await.map(|value| value.len()), Some(MEGABYTE));
     peak.check();
+}
+
+#[tokio::test]
+async fn deleted_keys_take_no_more_memory_than_before_even_after_a_restart() {
+    let Some((mut member, _)) = start() else { return };
+    let index_bytes = |member: &Member| http::metric(member.url(), "kvorum_memory_index_bytes").unwrap_or(0.0);
+    for batch in 0..5 {
+        member.client().kv().txn(keys(batch, 8)).await.expect("there is room");
+    }
+    let restart = async |member: &mut Member| {
+        member.stop();
+        member.restart().expect("the member starts");
+        until_value("the index is measured", || index_bytes(member), |bytes| *bytes > 0.0).await;
+        index_bytes(member)
+    };
+
+    let before = restart(&mut member).await;
+    delete_all(&Client::new(member.url())).await;
+    assert_eq!(restart(&mut member).await, before);
 }
 
 #[tokio::test]

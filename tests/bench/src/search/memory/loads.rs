@@ -24,7 +24,7 @@ pub struct Keys {
 
 impl Keys {
     pub fn draw(random: &mut Random) -> Self {
-        let key_bytes = pick(random, &[70, 200, 520, 1_100, 9_000]);
+        let key_bytes = pick(random, &[17, 70, 200, 520, 1_100, 9_000]);
         Self { key_bytes, value_bytes: pick(random, &[0, 50, key_bytes]), has_lease: random.chance(250) }
     }
 }
