@@ -4,12 +4,15 @@
 //! - [`account`] counts what one connection holds, and decides whether it may take more.
 //! - [`ledger`] belongs to one connection thread. It passes the thread's totals on in blocks, so that a small call
 //!   touches no shared counter.
+//! - [`stranded`] estimates the freed memory that the allocator cannot return.
 
 mod account;
 mod budget;
 mod ledger;
+mod stranded;
 #[cfg(test)]
 mod tests;
 
 pub use account::{Account, Accounts, Charge, Grant};
 pub use budget::{Budget, Measurement, Pool, Purpose};
+pub use stranded::Stranded;

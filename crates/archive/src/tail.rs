@@ -70,6 +70,10 @@ impl Tail {
         Self { bytes_max, inner: Mutex::default() }
     }
 
+    pub fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
     /// Adds an applied entry to the tail. Call this for every entry, in log order. `time` must not be earlier than the
     /// entry's commit. The caller must still hold the store's writer.
     pub fn record(&self, changes: EntryChanges, fingerprint: u32, time: SystemTime) {

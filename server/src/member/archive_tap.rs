@@ -10,6 +10,7 @@ use kvorum_api::kvorumpb::{ArchiveState, Reserve, reserve::Kind};
 use kvorum_archive::{Archiver, Point, Status, TAIL_BYTES_DEFAULT, Tail};
 use kvorum_base::calendar::utc_text;
 use kvorum_base::units;
+use kvorum_config::memory::MemoryPlan;
 use kvorum_store::Change;
 use kvorum_telemetry::metrics::Metrics;
 use kvorum_telemetry::outlook::reserves::reserve;
@@ -32,7 +33,7 @@ pub struct ArchiveTap {
 
 impl Default for ArchiveTap {
     fn default() -> Self {
-        let tail = Arc::new(Tail::new(TAIL_BYTES_DEFAULT));
+        let tail = Arc::new(Tail::new(TAIL_BYTES_DEFAULT.min(8 * MemoryPlan::of_this_process().write_stage())));
         Self { tail, clock: Arc::default(), archiver: OnceLock::new(), copy_missing_since: Mutex::default() }
     }
 }

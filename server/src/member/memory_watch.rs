@@ -10,7 +10,7 @@ use super::defragmentation::Defragmentation;
 use super::outlook::MEASURING_INTERVAL;
 use super::reclaim;
 use crate::limits::MEMORY_CHECK_INTERVAL;
-use crate::memory::Measurement;
+use crate::memory::{Measurement, Stranded};
 
 /// How often the memory is measured while more than [`PLENTY_BYTES`] are free.
 const RELAXED_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,27 +27,33 @@ pub fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
 }
 
 async fn keep_measuring(core: &Core) {
+    let mut stranded = Stranded::default();
     loop {
         // The limit can change, as when a pod is resized. Reading it takes several files.
         let plan = MemoryPlan::of_this_process();
         let read_at = Instant::now();
         while read_at.elapsed() < MEASURING_INTERVAL {
             let anonymous_bytes = anonymous_bytes().unwrap_or(0);
-            update_budget(core, plan, anonymous_bytes);
+            update_budget(core, plan, anonymous_bytes, &mut stranded);
             let has_plenty = plan.limit.saturating_sub(anonymous_bytes) > PLENTY_BYTES;
             tokio::time::sleep(if has_plenty { RELAXED_INTERVAL } else { MEMORY_CHECK_INTERVAL }).await;
         }
     }
 }
 
-fn update_budget(core: &Core, plan: MemoryPlan, anonymous_bytes: u64) {
+fn update_budget(core: &Core, plan: MemoryPlan, anonymous_bytes: u64, stranded: &mut Stranded) {
     let Core { budget, metrics, reader, .. } = core;
-    let measured = Measurement {
+    let mut measured = Measurement {
         store: reader.resident(),
         connections: core.records.activity.connections(),
         stream_bytes: budget.stream_bytes() as u64,
+        withheld_bytes: core.archive.as_ref().map_or(0, |archive| archive.tail.bytes_max() as u64),
         anonymous_bytes,
     };
+    // The reserve covers what the allocator ordinarily keeps.
+    let stranded_bytes = stranded.update(&measured, budget.call_bytes() as u64);
+    measured.withheld_bytes += stranded_bytes.saturating_sub(plan.reserve() / 2);
+
     budget.record_store(measured.store);
     budget.update(plan, &measured);
     core.quota_alarm.room_measured.notify_waiters();

@@ -64,6 +64,8 @@ pub struct Measurement {
     pub store: Resident,
     pub connections: u64,
     pub stream_bytes: u64,
+    /// What keys and calls must do without: the archive's buffer, and stranded memory.
+    pub withheld_bytes: u64,
     /// The memory of the process according to the system.
     pub anonymous_bytes: u64,
 }
@@ -71,7 +73,7 @@ pub struct Measurement {
 impl Measurement {
     /// The memory that stays, without the cached values.
     pub fn fixed_bytes(&self) -> u64 {
-        self.store.index_bytes + self.connections * CONNECTION_BYTES + self.stream_bytes
+        self.store.index_bytes + self.connections * CONNECTION_BYTES + self.stream_bytes + self.withheld_bytes
     }
 }
 
@@ -91,6 +93,7 @@ pub struct Budget {
     limit: AtomicU64,
     index_bytes: AtomicU64,
     index_max: AtomicU64,
+    withheld_bytes: AtomicU64,
     lingering_bytes: AtomicU64,
     connections_max: AtomicU64,
     /// What all calls together may hold.
@@ -122,7 +125,10 @@ impl Budget {
         self.unexplained.store(measured.anonymous_bytes.saturating_sub(explained) as usize, Relaxed);
         self.changed.notify_waiters();
 
-        self.index_max.store(plan.index_max().min(plan.shared().saturating_sub(measured.stream_bytes)), Relaxed);
+        let beside_streams = plan.index_max().min(plan.shared().saturating_sub(measured.stream_bytes));
+        let index_max = beside_streams.saturating_sub(measured.withheld_bytes);
+        self.index_max.store(index_max.max(plan.calls_min()), Relaxed);
+        self.withheld_bytes.store(measured.withheld_bytes, Relaxed);
 
         // Rather than be refused, waiting calls and connections may take half of the reserve too.
         let left_beside = |bytes| (plan.limit - plan.reserve() / 2).saturating_sub(bytes);
@@ -149,7 +155,7 @@ impl Budget {
         self.index_bytes.load(Relaxed)
     }
 
-    /// The size of the index at which writes are refused. Very many watchers lower it.
+    /// The size of the index at which writes are refused. Very many watchers and withheld memory lower it.
     pub fn index_max(&self) -> u64 {
         self.index_max.load(Relaxed)
     }
@@ -193,7 +199,7 @@ impl Budget {
 
     /// How much more the streams and watchers may take. They leave the index room to grow, so they alone stop no write.
     pub(super) fn free_for_streams(&self) -> usize {
-        let beside_index = self.plan().calls(self.index_bytes()) as usize;
+        let beside_index = self.plan().calls(self.index_bytes() + self.withheld_bytes.load(Relaxed)) as usize;
         (beside_index / 8 * 7).saturating_sub(self.stream_bytes())
     }
 

@@ -170,3 +170,20 @@ fn the_cap_of_a_connection_falls_as_its_thread_fills() {
         assert_eq!([cap - 1, cap].map(is_full), [false, true]);
     }
 }
+
+#[test]
+fn only_freed_memory_counts_as_stranded() {
+    let mut stranded = Stranded::default();
+    let steps = [
+        ("a burst, or a program around the member", 140, 250, 0),
+        ("most keys are gone, but no page is free", 15, 150, 125),
+        ("longer keys take new pages", 55, 190, 125),
+        ("keys of the old length fill the gaps", 155, 190, 35),
+        ("all pages are returned", 0, 5, 5),
+    ];
+    for (step, index_mib, anonymous_mib, expected_mib) in steps {
+        let store = Resident { index_bytes: index_mib << 20, ..Resident::default() };
+        let measured = Measurement { store, anonymous_bytes: anonymous_mib << 20, ..Measurement::default() };
+        assert_eq!(stranded.update(&measured, 0) >> 20, expected_mib, "{step}");
+    }
+}

@@ -347,6 +347,26 @@ async fn deleted_keys_take_no_more_memory_than_before_even_after_a_restart() {
 }
 
 #[tokio::test]
+async fn a_member_with_a_failing_archive_has_room_for_its_buffer() {
+    let Some(mut member) = limited(Member::prepare(&tools::server_under_test(), &[])) else { return };
+    let archive = member.folder().file("archive");
+    member.set_flags([&FLAGS[..], &["--archive", &archive]].concat().into_iter().map(Into::into).collect());
+    member.restart().expect("it starts");
+    let archived = || http::metric(member.url(), "kvorum_archive_revision");
+    until_value("the archive has begun", archived, |revision| *revision > Some(0.0)).await;
+    std::fs::rename(&archive, member.folder().join("moved")).expect("it can be moved");
+    std::fs::write(&archive, "no folder").expect("it can be written");
+
+    let peak = Peak::of(&member);
+    for _ in 0..70 {
+        member.client().put("large", vec![b'v'; MEGABYTE]).await;
+    }
+    fill(&member.client()).await;
+    delete_all(&member.client()).await;
+    peak.check();
+}
+
+#[tokio::test]
 async fn a_watcher_gets_a_deletion_that_is_larger_than_the_memory() {
     let Some((member, peak)) = start() else { return };
     for number in 0..140 {
