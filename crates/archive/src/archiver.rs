@@ -19,6 +19,7 @@ mod upkeep;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::{Either, select};
 use kvorum_api::Term;
@@ -88,6 +89,11 @@ impl Archiver {
 
     pub fn status(&self) -> Status {
         self.0.status()
+    }
+
+    /// Makes a follower find out soon how far the archive has got, instead of at its next periodic check.
+    pub fn refresh_status(&self) {
+        self.0.is_look_wanted.store(true, Ordering::Relaxed);
     }
 
     async fn wait_until_archived(&self, is_enough: fn(&Status) -> bool) {

@@ -27,7 +27,8 @@ const QUICK_STEPS_PER_PAUSE: u32 = 4;
 /// lock. The pause of `--compaction-sleep-interval` is divided among the steps.
 const STEPS_PER_BATCH: usize = 8;
 
-/// The pauses are divided by this number while the index is full, because writes then wait for the compaction.
+/// The pauses are divided by this number while the index is full or the member reclaims space, because writes then
+/// depend on the compaction.
 const HURRY: u32 = 16;
 
 /// How often a compaction that is blocked by slow readers checks them again.
@@ -43,7 +44,8 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 /// folder on the database's disk.
 pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_limit: usize, pause: Duration) {
     let batch_limit = batch_limit.div_ceil(STEPS_PER_BATCH);
-    let pause = || pause / STEPS_PER_BATCH as u32 / if core.is_index_full() { HURRY } else { 1 };
+    let is_urgent = || core.is_index_full() || core.quota_alarm.reclaiming.try_lock().is_err();
+    let pause = || pause / STEPS_PER_BATCH as u32 / if is_urgent() { HURRY } else { 1 };
 
     loop {
         core.backend.wait_for_compaction_work(IDLE_TIME);

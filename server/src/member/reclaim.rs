@@ -21,7 +21,7 @@ use super::quota_recovery::has_space_and_memory;
 use super::reports;
 use crate::limits::MEMORY_CHECK_INTERVAL;
 
-/// Less free space than this is not worth a defragmentation.
+/// A smaller file is not worth a defragmentation.
 const SHRUNK_BYTES_MIN: u64 = 32 << 20;
 
 /// The members take turns of this length, by the time of day, at whose beginning one of them may start to shrink.
@@ -137,6 +137,7 @@ async fn compact_if(core: &Core, is_needed: impl Fn() -> bool) -> bool {
         false => return false,
     };
     if let Some(archive) = &core.archive {
+        archive.archiver.get().inspect(|archiver| archiver.refresh_status());
         let status = archive.status();
         revision = revision.min(status.archived.map_or(0, |point| point.revision));
         if revision <= oldest {
@@ -181,7 +182,8 @@ async fn shrink_in_turns(core: &Core, defragmentation: &Defragmentation, dialer:
         let whose_turn = members.members.keys().nth(turn as usize % members.members.len().max(1));
         let free_bytes = core.backend.total_bytes().saturating_sub(core.backend.in_use_bytes());
         if whose_turn != Some(&core.config.member_id)
-            || free_bytes < SHRUNK_BYTES_MIN.max(core.backend.file_bytes() / 4 * 3)
+            || core.backend.file_bytes() < SHRUNK_BYTES_MIN
+            || free_bytes < core.backend.total_bytes() / 4 * 3
         {
             continue;
         }

@@ -149,6 +149,8 @@ pub(super) struct Context {
     pub(super) tail: Arc<Tail>,
     pub(super) member: Arc<dyn Member>,
     pub(super) cipher: Option<Arc<dyn Cipher>>,
+    /// See [`super::Archiver::refresh_status`].
+    pub(super) is_look_wanted: AtomicBool,
     is_probed: AtomicBool,
     objects: Arc<dyn Objects>,
     /// The size of the largest object that was listed or written. A read does not know its object's size in advance, so
@@ -183,6 +185,7 @@ impl Context {
             tail,
             member,
             cipher,
+            is_look_wanted: AtomicBool::new(false),
             is_probed: AtomicBool::new(false),
             objects,
             largest_bytes: AtomicU64::new(0),

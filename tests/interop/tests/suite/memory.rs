@@ -401,13 +401,34 @@ async fn with_auto_reclaim_three_members_take_a_hundred_times_their_quota() {
 
 #[tokio::test]
 async fn with_auto_reclaim_a_file_shrinks_when_most_of_it_is_free() {
-    let member = Member::start(&tools::server_under_test(), &[FLAGS[0], "--auto-reclaim"]).expect("it starts");
-    for _ in 0..40 {
-        member.client().put("large", vec![b'v'; MEGABYTE]).await;
+    for left_bytes in [MEGABYTE, 1] {
+        let member = Member::start(&tools::server_under_test(), &[FLAGS[0], "--auto-reclaim"]).expect("it starts");
+        for _ in 0..40 {
+            member.client().put("large", vec![b'v'; MEGABYTE]).await;
+        }
+        member.client().put("large", vec![b'v'; left_bytes]).await;
+        member.client().compact(42, true).await.expect("nothing was compacted far from the quota");
+        member.until_logged("finished defragmenting").await;
+        assert!(member.client().status().await.db_size < 5 * MEGABYTE as i64);
     }
-    member.client().compact(41, true).await.expect("nothing was compacted far from the quota");
-    member.until_logged("finished defragmenting").await;
-    assert!(member.client().status().await.db_size < 5 * MEGABYTE as i64);
+}
+
+#[tokio::test]
+async fn a_follower_that_reclaims_learns_what_the_archive_has() {
+    let (program, archive) = (Program::new("m", &tools::server_under_test()), kvorum_testkit::Folder::new());
+    let flags = [FLAGS[0], "--auto-reclaim", "--archive", &archive.file("archive")];
+    let mut cluster = Cluster::bootstrap(&[&program; 3], &flags).await;
+    cluster.members[2].stop();
+    until_writable(&cluster.client(0)).await;
+    let small = &mut cluster.members[2];
+    small.set_flags([&flags[..], &["--quota-backend-bytes=1000000"]].concat().into_iter().map(Into::into).collect());
+    small.restart().expect("it starts");
+
+    let client = Client::new(small.url());
+    for _ in 0..30 {
+        client.put("a", vec![b'v'; 100_000]).await;
+    }
+    assert!(small.log().contains("compacted the oldest history"));
 }
 
 #[tokio::test]
