@@ -3,6 +3,7 @@
 //! A unary call passes these steps: `authorize` checks that the member can serve it, `identify` finds out who is
 //! calling, `admit` checks that caller's permission, and `dispatch` starts the handler.
 
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -153,11 +154,13 @@ impl Dispatcher {
     fn dispatch(self: &Rc<Self>, call: Call, message: Bytes, respond: Responder) {
         match Route::of(call.method) {
             Route::Kv(method) => self.kv.begin(method, call, message, respond),
-            Route::Auth(method) => self.spawn_answer(call, respond, async move |this, call| {
+            Route::Auth(method) => self.spawn_answer(call, respond, async move |this, call, _| {
                 auth::answer(&this.context.core, method, call, message).await
             }),
             Route::Task(method) => {
-                self.spawn_answer(call, respond, async move |this, call| this.answer(method, call, message).await);
+                self.spawn_answer(call, respond, async move |this, call, account| {
+                    this.answer(method, call, account, message).await
+                });
             }
             Route::Composite(method) => self.spawn_composite(method, call, message, respond),
             Route::Watch(_) | Route::Stream(_) => {
@@ -168,47 +171,48 @@ impl Dispatcher {
 
     /// Runs `answer` in a new task until the call's deadline, and sends the result to the caller.
     ///
-    /// Not inlined: the futures of the handlers take tens of kilobytes of stack, and every put and range would touch
+    /// Not inlined: the futures of the handlers take kilobytes of stack, and every put and range would touch
     /// each of those pages.
     #[inline(never)]
     fn spawn_answer(
         self: &Rc<Self>,
         call: Call,
         mut respond: Responder,
-        answer: impl AsyncFnOnce(&Self, &Call) -> Result<Bytes, Status> + 'static,
+        answer: impl AsyncFnOnce(&Self, &Call, &Rc<Account>) -> Result<Bytes, Status> + 'static,
     ) {
         let requester = self.context.core.audit.as_ref().and_then(|_| respond.requester());
         let this = Rc::clone(self);
-        spawn_counted(
-            &Rc::clone(respond.account()),
-            Requester::work_for(requester, async move {
-                let work = async {
-                    tokio::select! {
-                        result = answer(&this, &call) => result,
-                        () = deadline_reached(call.deadline) => Err(late_status()),
-                    }
-                };
-                // Long reads and logins end when their client leaves. Other calls may have to complete a change.
-                let work = task_waits::observe(work);
-                let observed = match call.method {
-                    M::Hash | M::HashKv | M::LeaseTimeToLive | M::Authenticate => respond.unless_canceled(work).await,
-                    _ => Some(work.await),
-                };
-                let Some((result, waits)) = observed else {
-                    return this.context.replies.fail(call.method, respond, Status::canceled());
-                };
-                respond.add_to_record(|record| record.record_task(waits));
-
-                match result {
-                    // A list of leases or of a lease's keys can have any length. Many such calls may have been accepted
-                    // at once, so check the connection's limit of unread replies again.
-                    Ok(frame) if matches!(call.method, M::LeaseTimeToLive | M::LeaseLeases) => {
-                        this.context.replies.finish_pieces(call.method, respond, vec![frame]);
-                    }
-                    result => this.context.replies.finish(call.method, respond, result),
+        let account = Rc::clone(respond.account());
+        spawn_counted(&Rc::clone(&account), async move {
+            // The handler is pinned, because each future that wraps it by value would reserve its size twice.
+            let work = pin!(async {
+                tokio::select! {
+                    result = answer(&this, &call, &account) => result,
+                    () = deadline_reached(call.deadline) => Err(late_status()),
                 }
-            }),
-        );
+            });
+            // Long reads and logins end when their client leaves. Other calls may have to complete a change.
+            let work = pin!(task_waits::observe(Requester::work_for(requester, work)));
+            let observed = match call.method {
+                M::Hash | M::HashKv | M::LeaseTimeToLive | M::LeaseLeases | M::Authenticate => {
+                    respond.unless_canceled(work).await
+                }
+                _ => Some(work.await),
+            };
+            let Some((result, waits)) = observed else {
+                return this.context.replies.fail(call.method, respond, Status::canceled());
+            };
+            respond.add_to_record(|record| record.record_task(waits));
+
+            match result {
+                // A list of leases or of a lease's keys can have any length. Many such calls may have been accepted
+                // at once, so check the connection's limit of unread replies again.
+                Ok(frame) if matches!(call.method, M::LeaseTimeToLive | M::LeaseLeases) => {
+                    this.context.replies.finish_pieces(call.method, respond, vec![frame]);
+                }
+                result => this.context.replies.finish(call.method, respond, result),
+            }
+        });
     }
 
     /// Serves a call of the Lock or Election service in a new task. Not inlined, for the reason given at
@@ -217,15 +221,14 @@ impl Dispatcher {
     fn spawn_composite(self: &Rc<Self>, method: CompositeMethod, call: Call, message: Bytes, mut respond: Responder) {
         let requester = self.context.core.audit.as_ref().and_then(|_| respond.requester());
         let this = Rc::clone(self);
-        spawn_counted(
-            &Rc::clone(respond.account()),
-            Requester::work_for(requester, async move {
-                let (result, waits) =
-                    task_waits::observe(this.answer_in_parts(method, &call, &message, &mut respond)).await;
-                respond.add_to_record(|record| record.record_task(waits));
-                this.context.replies.finish(call.method, respond, result);
-            }),
-        );
+        spawn_counted(&Rc::clone(respond.account()), async move {
+            let (result, waits) = {
+                let work = pin!(this.answer_in_parts(method, &call, &message, &mut respond));
+                task_waits::observe(Requester::work_for(requester, work)).await
+            };
+            respond.add_to_record(|record| record.record_task(waits));
+            this.context.replies.finish(call.method, respond, result);
+        });
     }
 
     /// Answers a call of the Lock or Election service by making calls of other services, its parts. Each part is
@@ -250,7 +253,13 @@ impl Dispatcher {
         result.map_err(|status| status_of(call.method, status))
     }
 
-    async fn answer(&self, method: TaskMethod, call: &Call, message: Bytes) -> Result<Bytes, Status> {
+    async fn answer(
+        &self,
+        method: TaskMethod,
+        call: &Call,
+        account: &Rc<Account>,
+        message: Bytes,
+    ) -> Result<Bytes, Status> {
         use TaskMethod as T;
         let CallContext { core, callers, .. } = &*self.context;
         let Resources { dialer, defragmentation, answers, long_key_list_turn, .. } = &*self.resources;
@@ -259,8 +268,10 @@ impl Dispatcher {
         match method {
             T::LeaseGrant => lease::grant(core, call, message).await,
             T::LeaseRevoke => lease::revoke(core, call, message).await,
-            T::LeaseTimeToLive => lease::time_to_live(core, callers, dialer, long_key_list_turn, call, message).await,
-            T::LeaseLeases => lease::leases(core, callers, call),
+            T::LeaseTimeToLive => {
+                lease::time_to_live(core, callers, dialer, long_key_list_turn, call, account, message).await
+            }
+            T::LeaseLeases => lease::leases(core, callers, call, account).await,
             T::MemberList => cluster::member_list(core, callers, call, message).await,
             T::MemberAdd => cluster::member_add(core, message).await,
             T::MemberRemove => cluster::member_remove(core, message).await,

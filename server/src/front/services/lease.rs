@@ -1,6 +1,7 @@
 //! The unary calls of the Lease service: grants and revocations go through the log, remaining times come from the
 //! leader's timers.
 
+use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -18,6 +19,10 @@ use crate::front::transport::{Call, Status, decode, frame_of};
 use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, LONG_KEY_LIST_BYTES_MIN};
 use crate::member::core::Core;
 use crate::member::leases::times;
+use crate::memory::{Account, Pool, Purpose};
+
+/// The size of a lease in an encoded list.
+const LISTED_LEASE_BYTES: usize = 12;
 
 pub async fn grant(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let mut grant: LeaseGrantRequest = decode(&message)?;
@@ -54,12 +59,17 @@ pub async fn time_to_live(
     dialer: &Dialer,
     long_key_list_turn: &tokio::sync::Mutex<()>,
     call: &Call,
+    account: &Rc<Account>,
     message: Bytes,
 ) -> Result<Bytes, Status> {
     let request: LeaseTimeToLiveRequest = decode(&message)?;
+    let list_bytes = if request.keys { key_list_bytes(core, LeaseId(request.id)) } else { 0 };
+    let grant = account.grant(Pool::Memory, list_bytes).await;
+    let _held = account.charge(Purpose::Served, grant.bytes());
+    drop(grant);
+
     let began = core.now();
-    let is_long = request.keys && has_long_key_list(core, LeaseId(request.id));
-    let _turn = if is_long { Some(long_key_list_turn.lock().await) } else { None };
+    let _turn = if list_bytes >= LONG_KEY_LIST_BYTES_MIN { Some(long_key_list_turn.lock().await) } else { None };
 
     let found = times(core, dialer, began, &request).await?;
     if request.keys {
@@ -83,9 +93,9 @@ pub async fn time_to_live(
 }
 
 /// Estimates the size of a lease's keys from the first of them.
-fn has_long_key_list(core: &Core, id: LeaseId) -> bool {
+fn key_list_bytes(core: &Core, id: LeaseId) -> usize {
     let (first, count) = core.reader.first_lease_keys(id, 1);
-    first.first().is_some_and(|key| count * (key.len() + size_of::<Bytes>()) >= LONG_KEY_LIST_BYTES_MIN)
+    first.first().map_or(0, |key| count * (key.len() + size_of::<Bytes>()))
 }
 
 /// Returns an error unless the caller may read all keys of the lease (CVE-2023-32082).
@@ -99,7 +109,8 @@ fn check_may_read(callers: &Callers, call: &Call, keys: &[Bytes]) -> Result<(), 
 
 /// Lists the leases that this member has applied, which may be out of date, as in etcd. The caller needs permission to
 /// read the keys of all leases.
-pub fn leases(core: &Core, callers: &Callers, call: &Call) -> Result<Bytes, Status> {
+pub async fn leases(core: &Core, callers: &Callers, call: &Call, account: &Rc<Account>) -> Result<Bytes, Status> {
+    let _grant = account.grant(Pool::Memory, core.reader.lease_count() * LISTED_LEASE_BYTES).await;
     let leases = readable(callers, call, core.reader.lease_ids())?;
     Ok(frame_of(&LeaseLeasesResponse { header: core.current_header(), leases }))
 }

@@ -89,13 +89,14 @@ pub async fn wait_for_turn(
     let lifecycle = &parts.core.lifecycle;
     let _delay = lifecycle.delay_stop();
     let mut leaving = lifecycle.watch_leaving();
-    let waiting = async {
+    // Boxed, because the futures around it would each reserve its size.
+    let waiting = Box::pin(async {
         tokio::select! {
             is_first = wait_until_first(parts, name, place) => is_first,
             () = deadline_reached(parts.call.deadline) => Err(Status::deadline_exceeded()),
             _ = leaving.wait_for(|is_leaving| *is_leaving) => Err(EtcdError::Stopped.into()),
         }
-    };
+    });
     let waited = respond.unless_canceled(waiting).await.filter(|_| !respond.is_abandoned());
     let waited = waited.unwrap_or_else(|| Err(Status::canceled()));
     if waited.is_err() {

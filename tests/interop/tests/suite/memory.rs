@@ -367,6 +367,18 @@ async fn a_member_with_a_failing_archive_has_room_for_its_buffer() {
 }
 
 #[tokio::test]
+async fn a_burst_of_lease_grants_is_served() {
+    let Some((member, peak)) = start() else { return };
+    let client = member.client();
+    client.put("connected", "1").await;
+    let grant = async |_| client.lease().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await;
+    for granted in join_all((0..3_000).map(grant)).await {
+        granted.expect("a grant takes little memory");
+    }
+    peak.check();
+}
+
+#[tokio::test]
 async fn a_watcher_gets_a_deletion_that_is_larger_than_the_memory() {
     let Some((member, peak)) = start() else { return };
     for number in 0..140 {

@@ -59,6 +59,10 @@ pub enum Load {
     LeakedWatches {
         connections: usize,
     },
+    /// A burst of 1,000 lease grants.
+    Grants {
+        connections: usize,
+    },
     DeleteAll {
         watchers: usize,
     },
@@ -70,11 +74,12 @@ impl Load {
     pub fn draw(random: &mut Random) -> Self {
         let connections = pick(random, &[1, 10, 300]);
         let is_stalled = random.chance(500);
-        match random.below(6) {
+        match random.below(7) {
             0 | 1 => Self::Puts { connections, calls: 300, bytes: pick(random, &[5_000, 60_000, 300_000, 1_000_000]) },
             2 => Self::Reads { connections, calls: 300, is_stalled },
             3 => Self::Lists { connections: connections.min(100), is_stalled },
             4 => Self::LeakedWatches { connections },
+            5 => Self::Grants { connections },
             _ => Self::StalledWatches { connections },
         }
     }
@@ -100,6 +105,11 @@ impl Load {
             }
             Self::StalledWatches { connections } => watch_without_reading(url, connections, 1).await,
             Self::LeakedWatches { connections } => leak_watches(url, connections).await,
+            Self::Grants { connections } => {
+                let clients = Vec::from_iter((0..connections).map(|_| Client::new(url)));
+                let grant = async |one: &Client| one.lease().lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 0 }).await;
+                try_join_all(clients.iter().cycle().take(1_000).map(grant)).await.map(drop)
+            }
             Self::DeleteAll { watchers } => {
                 let all = pb::DeleteRangeRequest { key: all_keys.key, range_end: all_keys.range_end, prev_kv: false };
                 let deleted = client.kv().delete_range(all).await?.into_inner();
