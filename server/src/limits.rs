@@ -44,6 +44,9 @@ pub const COUNTED_REQUEST_BYTES_MIN: usize = 1024;
 /// A connection may hold this much of the memory budget, and of the log, without waiting for its turn.
 pub const SMALL_HOLDING_BYTES: usize = 16 * 1024;
 
+/// The same for the memory budget alone, while few connections make use of it.
+pub const MODEST_HOLDING_BYTES_MAX: usize = 256 * 1024;
+
 /// How much of a stream's replies is queued for a socket that takes nothing, if memory is plentiful; h2's default.
 pub const SEND_BUFFER_BYTES_MAX: usize = 400 * 1024;
 
@@ -164,7 +167,8 @@ pub const LOGGED_NAME_CHARACTERS_MAX: usize = 128;
 /// Attempts at one login while users, roles or permissions keep changing.
 pub const LOGIN_ATTEMPTS_MAX: usize = 16;
 
-/// Range replies of several slices that one connection thread assembles or measures at the same time; others wait.
+/// Range replies of several slices that one connection thread assembles or measures at the same time; others wait. As
+/// many further replies read their first slice from the backend.
 pub const LONG_RANGES_PER_THREAD: usize = 4;
 
 /// Keys and values copied in one slice of a defragmentation: takes a fraction of a millisecond, for which a commit may

@@ -20,7 +20,9 @@ use tokio::sync::{Notify, oneshot};
 
 use super::budget::{Budget, Pool, Purpose, ThreadReport, call_bytes};
 use super::ledger::{Counts, Ledger};
-use crate::limits::{LARGE_MESSAGE_BYTES_MIN, SMALL_HOLDING_BYTES, STALL_TIME_MAX, WAITING_CALL_BYTES};
+use crate::limits::{
+    LARGE_MESSAGE_BYTES_MIN, MODEST_HOLDING_BYTES_MAX, SMALL_HOLDING_BYTES, STALL_TIME_MAX, WAITING_CALL_BYTES,
+};
 
 /// The accounts of one connection thread, and their calls that wait for a grant.
 pub struct Accounts {
@@ -138,7 +140,9 @@ impl Account {
         if pool == Pool::Memory && bytes <= WAITING_CALL_BYTES {
             return true;
         }
-        pool.granted(self.held.get()) + bytes <= SMALL_HOLDING_BYTES
+        let holding = pool.granted(self.held.get()) + bytes;
+        holding <= SMALL_HOLDING_BYTES
+            || (pool == Pool::Memory && holding <= self.budget().modest_holding_bytes())
             || (!self.all.is_starved[pool as usize].get() && self.judge(pool, bytes) == Choice::Take)
     }
 
@@ -306,9 +310,7 @@ impl Charge {
     /// those which it does not read yet have taken all grants.
     pub async fn renew(&mut self, bytes: usize) {
         tokio::task::yield_now().await;
-        let budget = self.account.budget();
-        let is_overdrawn = budget.granted(Pool::Memory) / 3 > budget.room(Pool::Memory) / 2;
-        if bytes > self.bytes || is_overdrawn {
+        if bytes > self.bytes || self.account.budget().headroom() == 0 {
             self.set(0);
             *self = self.account.grant(Pool::Memory, bytes).await;
         }
@@ -321,6 +323,11 @@ impl Charge {
         let result = work.await;
         *self = self.account.charge(Purpose::Transfer, self.bytes);
         result
+    }
+
+    /// Whether its connection holds little else.
+    pub fn is_alone(&self) -> bool {
+        self.account.bytes() - self.bytes <= MODEST_HOLDING_BYTES_MAX
     }
 
     /// Whether the other calls of the thread together have reached the cap of one connection.

@@ -13,7 +13,7 @@ use kvorum_store::Resident;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX};
+use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX, MODEST_HOLDING_BYTES_MAX};
 
 /// Why a call holds memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -228,6 +228,17 @@ impl Budget {
         let capacity = self.capacity();
         let taken = self.held[Purpose::Call as usize].load(Relaxed) + self.unexplained.load(Relaxed);
         (capacity.saturating_sub(taken) / 2).max(capacity / 16)
+    }
+
+    /// How much more memory may be granted out of turn. Such grants may exceed the room by half.
+    pub(super) fn headroom(&self) -> usize {
+        (self.room(Pool::Memory) / 2 * 3).saturating_sub(self.granted(Pool::Memory))
+    }
+
+    /// What a connection may hold out of turn, so that it does not wait for slow clients of large values. A flood of
+    /// one size uses the headroom only until that size no longer passes, so smaller calls still do.
+    pub(super) fn modest_holding_bytes(&self) -> usize {
+        (self.headroom() / 32).min(MODEST_HOLDING_BYTES_MAX)
     }
 
     pub fn reports(&self) -> impl Iterator<Item = ThreadReport> {

@@ -80,6 +80,18 @@ fn memory_that_one_thread_frees_goes_to_the_next_address_on_another() {
 }
 
 #[test]
+fn a_flood_of_one_size_lets_smaller_calls_pass() {
+    run(async |[accounts, _]| {
+        let mut held = Vec::new();
+        for bytes in [MIB, 200_000, 30_000] {
+            assert!(accounts.open(None).has_room(Pool::Memory, bytes), "{bytes} bytes");
+            held.extend(std::iter::from_fn(|| accounts.open(None).grant(Pool::Memory, bytes).now_or_never()));
+        }
+        assert!(held.iter().map(Charge::bytes).sum::<usize>() <= 132 * MIB);
+    });
+}
+
+#[test]
 fn grants_follow_the_measured_memory_and_the_limit() {
     run(async |[accounts, _]| {
         let account = accounts.open(None);

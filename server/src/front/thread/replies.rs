@@ -32,6 +32,8 @@ pub struct Replies {
     activity: RefCell<ThreadActivity>,
     /// Limits how many replies of several slices are built at the same time.
     pub long_turns: Arc<Semaphore>,
+    /// Limits how many replies read their first slice from the backend at the same time.
+    pub first_turns: Semaphore,
 }
 
 impl Replies {
@@ -39,7 +41,7 @@ impl Replies {
         let durations = core.metrics.durations.for_thread();
         let activity = RefCell::new(ThreadActivity::new(worker as u64));
         let long_turns = Arc::new(Semaphore::new(LONG_RANGES_PER_THREAD));
-        Self { core, worker, durations, activity, long_turns }
+        Self { core, worker, durations, activity, long_turns, first_turns: Semaphore::new(LONG_RANGES_PER_THREAD) }
     }
 
     /// Answers a unary call.

@@ -379,6 +379,33 @@ async fn a_burst_of_lease_grants_is_served() {
 }
 
 #[tokio::test]
+async fn a_short_read_from_the_disk_passes_long_ones() {
+    let Some((member, _)) = start() else { return };
+    let flood = member.client();
+    flood.put("small", "1").await;
+    for batch in 0..30 {
+        flood.kv().txn(long_keys(batch)).await.expect("there is room");
+    }
+    flood.compact(1, true).await.expect("a compaction commits the database");
+
+    // Neither reply can begin before its values are read, so the beginnings show the order of the reads.
+    let begun = || {
+        let page = "etcd_server_request_duration_seconds_count{success=\"true\",type=\"Range\"}";
+        http::metric(member.url(), page).unwrap_or(0.0)
+    };
+    let list = |_| {
+        let mut client = flood.kv();
+        tokio::spawn(async move { client.range(whole_range()).await.map(drop) })
+    };
+    let _lists = Vec::from_iter((0..300).map(list));
+    until_value("the lists are being read", begun, |count| *count > 4.0).await;
+    // One of two new connections shares the thread of the flood.
+    let quiet = [(); 2].map(|()| Client::new(member.url()));
+    join_all(quiet.iter().map(|client| client.get("small"))).await;
+    assert!(begun() < 250.0, "{} reads were first", begun());
+}
+
+#[tokio::test]
 async fn a_watcher_gets_a_deletion_that_is_larger_than_the_memory() {
     let Some((member, peak)) = start() else { return };
     for number in 0..140 {

@@ -18,10 +18,27 @@ pub fn answer(reply: StoreReply, mut pending: PendingReply) {
     if reply.is_overloaded() {
         return reply.fail(EtcdError::RequestTooManyRequests.into());
     }
-    let progress = match pending.advance(RANGE_SLICE_BYTES) {
-        Ok(progress) => progress,
-        Err(error) => return reply.fail_to_read(&error),
-    };
+    match pending.advance(RANGE_SLICE_BYTES) {
+        Ok(Progress::NeedsBackend) if reply.has_room(pending.held_bytes()) => {
+            let held = reply.count_first_slice(pending.held_bytes());
+            tokio::task::spawn_local(advance_with_backend(reply, pending, held));
+        }
+        Ok(progress) => continue_after_first_slice(reply, pending, progress),
+        Err(error) => reply.fail_to_read(&error),
+    }
+}
+
+async fn advance_with_backend(mut reply: StoreReply, mut pending: PendingReply, held: [Charge; 2]) {
+    let read = reply.read_first_slice(move || Ok((pending.advance_with_backend(RANGE_SLICE_BYTES)?, pending))).await;
+    drop(held);
+    match read {
+        Ok(Some((progress, pending))) => continue_after_first_slice(reply, pending, progress),
+        Ok(None) => {}
+        Err(status) => reply.fail(status),
+    }
+}
+
+fn continue_after_first_slice(reply: StoreReply, mut pending: PendingReply, progress: Progress) {
     if !reply.has_room(pending.held_bytes()) {
         pending.restart();
         return answer_later(reply, pending, Progress::More);

@@ -46,13 +46,46 @@ fn advance(reply: StoreReply, request: &RangeRequest, mut cursor: RangeCursor, p
         return reply.fail(EtcdError::RequestTooManyRequests.into());
     }
     match cursor.advance(RANGE_SLICE_BYTES) {
-        Ok(_) if !reply.has_room(cursor.encoded_len()) => answer_in_turn(reply, request.clone()),
-        Ok(Progress::Done) => reply.send_range(Vec::new(), cursor.finish()),
-        Ok(progress) => {
-            let first_slice = reply.count_first_slice(cursor.encoded_len() + cursor.sort_peak_bytes());
-            tokio::task::spawn_local(finish(reply, request.clone(), cursor, progress, permit, first_slice));
+        Ok(Progress::NeedsBackend) if permit.is_none() && reply.has_room(cursor.encoded_len()) => {
+            let held = reply.count_first_slice(cursor.encoded_len());
+            tokio::task::spawn_local(advance_with_backend(reply, request.clone(), cursor, held));
         }
+        Ok(progress) => continue_after_first_slice(reply, request, cursor, progress, permit),
         Err(error) => reply.fail_to_read(&error),
+    }
+}
+
+async fn advance_with_backend(
+    mut reply: StoreReply,
+    request: RangeRequest,
+    mut cursor: RangeCursor,
+    held: [Charge; 2],
+) {
+    let read =
+        reply.read_first_slice(move || Ok((cursor.advance_slice_with_backend(RANGE_SLICE_BYTES)?, cursor))).await;
+    drop(held);
+    match read {
+        Ok(Some((progress, cursor))) => continue_after_first_slice(reply, &request, cursor, progress, None),
+        Ok(None) => {}
+        Err(status) => reply.fail(status),
+    }
+}
+
+#[inline]
+fn continue_after_first_slice(
+    reply: StoreReply,
+    request: &RangeRequest,
+    cursor: RangeCursor,
+    progress: Progress,
+    permit: Option<OwnedSemaphorePermit>,
+) {
+    if !reply.has_room(cursor.encoded_len()) {
+        answer_in_turn(reply, request.clone());
+    } else if progress == Progress::Done {
+        reply.send_range(Vec::new(), cursor.finish());
+    } else {
+        let first_slice = reply.count_first_slice(cursor.encoded_len() + cursor.sort_peak_bytes());
+        tokio::task::spawn_local(finish(reply, request.clone(), cursor, progress, permit, first_slice));
     }
 }
 

@@ -9,7 +9,7 @@ use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_store::{RangeReply, ReadError, Reply};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::front::thread::{CallContext, StreamedCall, read_status};
+use crate::front::thread::{CallContext, StreamedCall, read_status, timed_read};
 use crate::front::transport::{
     Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame, finish_head, frame_of_reply,
 };
@@ -27,6 +27,20 @@ impl StoreReply {
     /// Waits until a reply of several slices may be built.
     pub async fn turn(&self) -> OwnedSemaphorePermit {
         Arc::clone(&self.context.replies.long_turns).acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Reads the first slice of a reply from the backend. Most replies end there, so this does not wait for the
+    /// [`Self::turn`] of long ones. `None` if the client has gone.
+    pub async fn read_first_slice<T: Send + 'static>(
+        &mut self,
+        read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<Option<T>, Status> {
+        let replies = Rc::clone(&self.context.replies);
+        let _turn = replies.first_turns.acquire().await;
+        if !self.should_continue(0)? {
+            return Ok(None);
+        }
+        timed_read(&mut self.respond, read).await?.map(Some).map_err(|error| self.owner.status(&error))
     }
 
     /// Whether a read must be refused because its client leaves too much unread. Calls that wait for the same read
@@ -76,7 +90,9 @@ impl StoreReply {
         }
         let budget = self.respond.account().budget();
         let bytes_max = budget.capacity() / 5 * 3;
-        let is_short = budget.call_bytes().saturating_sub(budget.granted(Pool::Memory) / 2) > bytes_max;
+        // Another fifth is for connections with one smaller sort, so that unread sorts do not shut them out.
+        let extra_bytes = if held.is_alone() && held.bytes() <= bytes_max / 3 { bytes_max / 3 } else { 0 };
+        let is_short = budget.call_bytes().saturating_sub(budget.granted(Pool::Memory) / 2) > bytes_max + extra_bytes;
 
         // "Too many requests" invites a retry. So a sort gets that error only if other calls hold much memory, which
         // they will free.

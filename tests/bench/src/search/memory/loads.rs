@@ -127,6 +127,7 @@ pub fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
 
 async fn fill(client: &Client, urls: &[String], keys: Keys, percent: u32) -> Result<(), Status> {
     client.try_put(put("large", vec![b'v'; 1_000_000])).await?;
+    client.try_put(put("quiet", vec![b'v'; 30_000])).await?;
     let grant = pb::LeaseGrantRequest { ttl: 3_600, id: 0 };
     let lease = if keys.has_lease { client.lease().lease_grant(grant).await?.into_inner().id } else { 0 };
 
