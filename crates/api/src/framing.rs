@@ -83,8 +83,17 @@ impl Unframer {
     /// The compression flag and length of the next message, once its header has arrived.
     #[must_use]
     pub fn head(&self) -> Option<(u8, usize)> {
-        let waiting: &[u8] = if self.piece.is_empty() { &self.gathered } else { &self.piece };
-        parse_head(waiting)
+        parse_head(self.waiting())
+    }
+
+    /// The message that [`Self::take`] would return.
+    #[must_use]
+    pub fn peek(&self) -> Option<&[u8]> {
+        self.waiting().get(HEAD_BYTES..)?.get(..self.head()?.1)
+    }
+
+    fn waiting(&self) -> &[u8] {
+        if self.piece.is_empty() { &self.gathered } else { &self.piece }
     }
 
     /// The next message without its header, once it has arrived completely.

@@ -1,6 +1,6 @@
 //! Converts protobuf to JSON like Go's `protojson`: zero values are omitted, 64-bit numbers and bytes are strings.
 //!
-//! A message may arrive in chunks of any size. At most one incomplete value is buffered, however long a reply is.
+//! A message may arrive in chunks of any size. Keys and values are converted as they arrive, so little is buffered.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,6 +14,8 @@ pub struct Writer {
     open: Vec<Open>,
     /// The first bytes of an incomplete field.
     incomplete: Vec<u8>,
+    /// How many bytes are missing of a key or value whose string has begun.
+    unwritten_bytes: usize,
     escapes_markup: bool,
 }
 
@@ -28,7 +30,7 @@ pub fn json_of<M: Message + Described>(message: &M) -> String {
 pub fn content(fields: Fields, message: &[u8], escapes_markup: bool) -> Option<String> {
     let mut json = String::with_capacity(message.len() * 2);
     let open = vec![Open { fields, left: message.len(), last: None }];
-    let mut writer = Writer { open, incomplete: Vec::new(), escapes_markup };
+    let mut writer = Writer { open, incomplete: Vec::new(), unwritten_bytes: 0, escapes_markup };
     writer.write(message, &mut json).then_some(json)
 }
 
@@ -46,7 +48,12 @@ impl Writer {
     #[must_use]
     pub fn new(fields: Fields, bytes: usize, escapes_markup: bool, json: &mut String) -> Self {
         json.push('{');
-        Self { open: vec![Open { fields, left: bytes, last: None }], incomplete: Vec::new(), escapes_markup }
+        Self {
+            open: vec![Open { fields, left: bytes, last: None }],
+            incomplete: Vec::new(),
+            unwritten_bytes: 0,
+            escapes_markup,
+        }
     }
 
     /// The fields of the innermost message that has begun, if `chunk` is all that is left of it, and nothing of it was
@@ -83,6 +90,19 @@ impl Writer {
     fn write_fields(&mut self, bytes: &[u8], json: &mut String) -> usize {
         let mut read = 0;
         while let Some(current) = self.open.last_mut() {
+            if self.unwritten_bytes > 0 {
+                // Base64 encodes three bytes at a time, and may be padded only at the end.
+                let available = bytes.len() - read;
+                let length = if available < self.unwritten_bytes { available / 3 * 3 } else { self.unwritten_bytes };
+                STANDARD.encode_string(&bytes[read..read + length], json);
+                read += length;
+                self.unwritten_bytes -= length;
+                if self.unwritten_bytes > 0 {
+                    break;
+                }
+                json.push('"');
+            }
+
             if current.left == 0 {
                 current.end_list(json);
                 json.push('}');
@@ -97,15 +117,21 @@ impl Writer {
             let index = current.fields.iter().position(|field| u64::from(field.number) == tag >> 3);
             let kind = index.map(|index| current.fields[index].kind);
             let length = if is_number { 0 } else { value as usize };
-            if let (Some(index), Some(Kind::Message(fields))) = (index, kind) {
+            let is_cut_off = length > rest.len() && matches!(kind, Some(Kind::Bytes));
+            if let Some(index) = index.filter(|_| is_cut_off || matches!(kind, Some(Kind::Message(_)))) {
                 let head = before - rest.len();
                 // Longer than the message around it: invalid, and never complete.
                 let Some(left) = current.left.checked_sub(head.saturating_add(length)) else { break };
                 current.left = left;
                 read += head;
                 current.begin_value(index, json);
-                json.push('{');
-                self.open.push(Open { fields, left: length, last: None });
+                if let Some(Kind::Message(fields)) = kind {
+                    json.push('{');
+                    self.open.push(Open { fields, left: length, last: None });
+                } else {
+                    json.push('"');
+                    self.unwritten_bytes = length;
+                }
                 continue;
             }
             let Some(content) = rest.get(..length) else { break };
@@ -220,6 +246,21 @@ mod tests {
             );
         }
         assert_eq!(write("/etcdserverpb.KV/Range", &pb::RangeResponse::default(), 1, false), "{}");
+    }
+
+    #[test]
+    fn a_long_value_is_converted_as_it_arrives() {
+        for (length, size) in (100..103).flat_map(|length| (1..9).map(move |size| (length, size))) {
+            let kv = mvccpb::KeyValue { key: "key".into(), value: (0..length).collect(), ..Default::default() };
+            let range = pb::RangeResponse { kvs: vec![kv; 2], count: 2, ..Default::default() };
+            let mut json = String::new();
+            let mut writer = Writer::new(pb::RangeResponse::FIELDS, range.encoded_len(), false, &mut json);
+            for chunk in range.encode_to_vec().chunks(size) {
+                writer.write(chunk, &mut json);
+                assert!(writer.incomplete.len() < 3);
+            }
+            assert_eq!(json, json_of(&range));
+        }
     }
 
     #[test]

@@ -202,6 +202,13 @@ impl MessageFrames {
         self.encoding.is_some() && self.unframer.head().is_some_and(|(flag, length)| flag == 1 && is_complete(length))
     }
 
+    /// The length that a complete compressed message will have once it is inflated, according to gzip's trailer.
+    #[must_use]
+    pub fn inflated_bytes(&self) -> usize {
+        let trailer = self.unframer.peek().and_then(<[u8]>::last_chunk);
+        trailer.map_or(0, |length| u32::from_le_bytes(*length) as usize).min(self.message_bytes_max)
+    }
+
     /// The next complete message. The limit of its size applies before and after it is inflated.
     #[inline]
     pub fn take_message(&mut self) -> Result<Option<Bytes>, Status> {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::StreamExt;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use kvorum_api::descriptors::{self, Fields};
@@ -106,7 +106,7 @@ async fn begin(
         }
     };
     let descriptor = descriptors::method(method.path()).expect("every method is described");
-    let mut messages = RequestMessages::new(descriptor.request, body, config.message_bytes_max, account);
+    let mut messages = RequestMessages::new(descriptor.request, headers, body, config.message_bytes_max, account);
     let calls = config.gateway_calls.as_ref().expect("the gateway is enabled");
     let preparing = async {
         let message = if method.has_request_stream() { None } else { Some(messages.only().await?) };
@@ -316,6 +316,8 @@ struct RequestMessages {
     /// Data that are not read yet.
     chunk: Bytes,
     message_bytes_max: usize,
+    /// The memory that a large message waits for. It is in memory as JSON and as protobuf.
+    grant_bytes: usize,
     /// The size of the last value in JSON.
     value_bytes: usize,
     incomplete: IncompleteMessage,
@@ -324,8 +326,16 @@ struct RequestMessages {
 }
 
 impl RequestMessages {
-    fn new(fields: Fields, body: RequestBody, message_bytes_max: usize, account: &Rc<Account>) -> Self {
+    fn new(
+        fields: Fields,
+        headers: &HeaderMap,
+        body: RequestBody,
+        message_bytes_max: usize,
+        account: &Rc<Account>,
+    ) -> Self {
+        let body_bytes = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
         Self {
+            grant_bytes: body_bytes.unwrap_or(usize::MAX).saturating_mul(2).min(message_bytes_max),
             body,
             reader: BodyReader::new(fields),
             chunk: Bytes::new(),
@@ -369,7 +379,7 @@ impl RequestMessages {
             if let Some(value) = value {
                 return Poll::Ready(Some(Ok(value)));
             }
-            let granted = self.incomplete.poll_grant(bytes, self.message_bytes_max, context)?;
+            let granted = self.incomplete.poll_grant(bytes, self.grant_bytes, context)?;
             self.incomplete.check(bytes, context)?;
             ready!(granted);
             match ready!(self.body.as_mut().poll_next(context)) {

@@ -20,7 +20,7 @@ use super::context::HttpContext;
 use super::router::answer;
 use super::shared_stream::SharedStream;
 use super::websocket;
-use crate::limits::CLOSE_MILLISECONDS_MAX;
+use crate::limits::{CLOSE_MILLISECONDS_MAX, SEND_BUFFER_BYTES_MAX};
 
 /// Serves one connection until it closes.
 pub async fn serve(context: HttpContext, stream: Stream) {
@@ -59,6 +59,7 @@ pub async fn serve(context: HttpContext, stream: Stream) {
         // Header names as Go writes them, for clients that do not ignore case.
         .title_case_headers(true)
         .max_header_size(HEAD_BYTES_MAX)
+        .max_buf_size((context.account.stream_window as usize).clamp(2 * HEAD_BYTES_MAX, SEND_BUFFER_BYTES_MAX))
         .serve_connection(TokioIo::new(stream.clone()), service);
     let ended = match connection.without_shutdown().await {
         Ok(ended) => ended,

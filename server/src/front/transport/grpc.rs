@@ -426,6 +426,9 @@ impl FramedBody {
     fn poll_whole(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
             if self.frames.has_compressed_message() {
+                let bytes = self.frames.inflated_bytes();
+                std::task::ready!(self.incomplete.poll_grant(bytes, bytes, context))?;
+
                 // A connection that has reached its limit is refused by the caller.
                 if self.incomplete.is_full()
                     || self.turn.get_or_insert_with(|| self.inflating.join()).poll(context).is_pending()
