@@ -426,16 +426,7 @@ impl FramedBody {
     fn poll_whole(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
             if self.frames.has_compressed_message() {
-                let bytes = self.frames.inflated_bytes();
-                std::task::ready!(self.incomplete.poll_grant(bytes, bytes, context))?;
-
-                // A connection that has reached its limit is refused by the caller.
-                if self.incomplete.is_full()
-                    || self.turn.get_or_insert_with(|| self.inflating.join()).poll(context).is_pending()
-                {
-                    return Poll::Pending;
-                }
-                self.turn = None;
+                std::task::ready!(self.poll_may_inflate(context))?;
             }
             match self.frames.take_message() {
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
@@ -459,6 +450,22 @@ impl FramedBody {
                 Poll::Ready(None) => self.ended = true,
             }
         }
+    }
+
+    /// Waits for the turn of a complete compressed message, and then for the memory into which it is inflated.
+    fn poll_may_inflate(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        if !self.incomplete.is_paused() {
+            // A connection that has reached its limit is refused by the caller.
+            if self.incomplete.is_full() {
+                return Poll::Pending;
+            }
+            std::task::ready!(self.turn.get_or_insert_with(|| self.inflating.join()).poll(context));
+            self.turn = None;
+            // A call must not wait for a grant while it has one.
+            self.incomplete.clear();
+        }
+        let bytes = self.frames.inflated_bytes();
+        self.incomplete.poll_grant(bytes, bytes, context)
     }
 
     fn is_at_end(&self) -> bool {
@@ -507,6 +514,35 @@ fn malformed_as(what: &str, error: &prost::DecodeError) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_compressed_request_waits_for_the_memory_into_which_it_inflates() {
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        std::io::Write::write_all(&mut gzip, &vec![0; 1_000_000]).expect("memory can be written");
+        let gzip = gzip.finish().expect("memory can be written");
+        let frame = Bytes::from([&[1], &head(gzip.len())[1..], &gzip].concat());
+
+        for (held_bytes, is_inflated) in [(0, true), (100 << 20, false)] {
+            let (near, far) = tokio::io::duplex(4096);
+            let (mut sender, client) = h2::client::handshake(near).await.expect("a handshake");
+            tokio::spawn(client);
+            let request = http::Request::post("http://member/").body(()).expect("a request");
+            let (_response, mut stream) = sender.send_request(request, false).expect("a request");
+            stream.send_data(frame.clone(), true).expect("the stream is open");
+            let mut server = h2::server::handshake(far).await.expect("a handshake");
+            let (request, _respond) = server.accept().await.expect("a request").expect("a valid request");
+            tokio::spawn(poll_fn(move |context| server.poll_closed(context)));
+
+            let held = Account::for_test().charge(Purpose::Transfer, held_bytes);
+            let frames = MessageFrames::new(2 << 20, Some(&HeaderValue::from_static("gzip")), true);
+            let body = Body::read_without_pause(request.into_body());
+            let mut messages = MessageReader::new(body, frames, held.account(), &InflateTurns::default());
+            let message = poll_fn(|context| messages.poll_message(context));
+            let message = tokio::time::timeout(std::time::Duration::from_secs(1), message);
+            let message = tokio::task::LocalSet::new().run_until(message).await.ok().flatten();
+            assert_eq!(message.map(|message| message.expect("no error").len()), is_inflated.then_some(1_000_000));
+        }
+    }
 
     /// Work for a client that had canceled its call once continued to its end.
     #[tokio::test]

@@ -61,6 +61,11 @@ impl IncompleteMessage {
         }
     }
 
+    /// Whether the message waits for its grant.
+    pub fn is_paused(&self) -> bool {
+        matches!(self.state, State::Paused(_))
+    }
+
     /// Waits until more may be read of a message whose length is in the range from `bytes_min` to `bytes_max`.
     pub fn poll_grant(
         &mut self,
@@ -94,7 +99,7 @@ impl IncompleteMessage {
         if bytes > 0 && self.is_full() {
             return Err(EtcdError::RequestTooManyRequests.into());
         }
-        if self.held.bytes() < LARGE_MESSAGE_BYTES_MIN || matches!(self.state, State::Paused(_)) {
+        if self.held.bytes() < LARGE_MESSAGE_BYTES_MIN || self.is_paused() {
             return Ok(());
         }
 
