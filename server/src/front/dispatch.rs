@@ -318,7 +318,9 @@ impl Dispatcher {
         if LeaderCheck::of(core, &call) == LeaderCheck::Failed {
             return respond.fail(&EtcdError::NoLeader.into());
         }
-        if !respond.account().has_room_for_streams() {
+        // A client that leaks watches must still be able to renew its leases.
+        let is_excused = call.method == M::LeaseKeepAlive && core.budget.free_for_streams() > 0;
+        if !is_excused && !respond.account().has_room_for_streams() {
             return self.context.replies.fail(call.method, respond, EtcdError::RequestTooManyRequests);
         }
 

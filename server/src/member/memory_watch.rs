@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum_base::repeats::RepeatLimit;
 use kvorum_config::memory::{MemoryPlan, anonymous_bytes};
 use kvorum_peer::Dialer;
 
@@ -28,20 +29,21 @@ pub fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
 
 async fn keep_measuring(core: &Core) {
     let mut stranded = Stranded::default();
+    let warnings = RepeatLimit::per_minute(1);
     loop {
         // The limit can change, as when a pod is resized. Reading it takes several files.
         let plan = MemoryPlan::of_this_process();
         let read_at = Instant::now();
         while read_at.elapsed() < MEASURING_INTERVAL {
             let anonymous_bytes = anonymous_bytes().unwrap_or(0);
-            update_budget(core, plan, anonymous_bytes, &mut stranded);
+            update_budget(core, plan, anonymous_bytes, &mut stranded, &warnings);
             let has_plenty = plan.limit.saturating_sub(anonymous_bytes) > PLENTY_BYTES;
             tokio::time::sleep(if has_plenty { RELAXED_INTERVAL } else { MEMORY_CHECK_INTERVAL }).await;
         }
     }
 }
 
-fn update_budget(core: &Core, plan: MemoryPlan, anonymous_bytes: u64, stranded: &mut Stranded) {
+fn update_budget(core: &Core, plan: MemoryPlan, anonymous_bytes: u64, stranded: &mut Stranded, warnings: &RepeatLimit) {
     let Core { budget, metrics, reader, .. } = core;
     let mut measured = Measurement {
         store: reader.resident(),
@@ -51,13 +53,23 @@ fn update_budget(core: &Core, plan: MemoryPlan, anonymous_bytes: u64, stranded: 
         anonymous_bytes,
     };
     // The reserve covers what the allocator ordinarily keeps.
-    let stranded_bytes = stranded.update(&measured, budget.call_bytes() as u64);
-    measured.withheld_bytes += stranded_bytes.saturating_sub(plan.reserve() / 2);
+    let stranded_bytes = stranded.update(&measured, budget.call_bytes() as u64).saturating_sub(plan.reserve() / 2);
+    measured.withheld_bytes += stranded_bytes;
 
     budget.record_store(measured.store);
     budget.update(plan, &measured);
     core.quota_alarm.room_measured.notify_waiters();
     reader.set_value_budget(plan.values(measured.fixed_bytes()).min(core.config.store.value_budget_bytes));
+
+    if stranded_bytes > plan.calls_min() && core.is_index_full() {
+        warnings.report(|repeated| {
+            tracing::warn!(
+                repeated,
+                stranded_bytes,
+                "deleted keys have left gaps in memory, so fewer new keys fit; restart this member to close the gaps"
+            );
+        });
+    }
 
     let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     metrics.memory_limit_bytes.set(signed(plan.limit));

@@ -293,7 +293,7 @@ impl Charge {
         }
         let Account { all, held, .. } = &*self.account;
         held.resize(self.purpose, before, bytes);
-        if all.ledger.resize(self.purpose, before, bytes) {
+        if all.ledger.resize(self.purpose, before, bytes) && self.account.client.is_some() {
             let mut largest = all.largest.borrow_mut();
             if largest.upgrade().is_none_or(|largest| largest.bytes() < self.account.bytes()) {
                 *largest = Rc::downgrade(&self.account);

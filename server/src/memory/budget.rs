@@ -1,7 +1,7 @@
 //! What the whole member holds, and what is left for calls:
 //!
 //! ```text
-//! calls = limit - reserve - index - cached values - connections - streams and watchers
+//! calls = limit - reserve - index - cached values - connections - streams and watchers - withheld
 //! ```
 
 use std::net::SocketAddr;
@@ -197,8 +197,8 @@ impl Budget {
         self.held[Purpose::Stream as usize].load(Relaxed)
     }
 
-    /// How much more the streams and watchers may take. They leave the index room to grow, so they alone stop no write.
-    pub(super) fn free_for_streams(&self) -> usize {
+    /// How much more the streams and watchers may take. They leave the index room to grow.
+    pub fn free_for_streams(&self) -> usize {
         let beside_index = self.plan().calls(self.index_bytes() + self.withheld_bytes.load(Relaxed)) as usize;
         (beside_index / 8 * 7).saturating_sub(self.stream_bytes())
     }
@@ -212,7 +212,7 @@ impl Budget {
     /// The bytes of stored values that one transaction may write again, with `ignore_value`. That cannot be done in
     /// slices, and they are in memory twice until the database has committed them.
     pub fn copied_bytes_max(&self) -> u64 {
-        (self.plan().limit / 5).min((self.capacity() + self.overdraft.load(Relaxed)) as u64 / 3)
+        (self.plan().limit / 5).min((self.capacity() as u64 + self.plan().reserve() / 2) / 3)
     }
 
     pub fn granted(&self, pool: Pool) -> usize {

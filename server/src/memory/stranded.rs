@@ -12,8 +12,8 @@ pub struct Stranded {
 }
 
 impl Stranded {
-    /// Returns the stranded bytes. They rise only by what was freed, so neither a burst of calls nor a program that
-    /// embeds the member is mistaken for them.
+    /// Returns the stranded bytes. Other memory, such as that of a program which embeds the member, can be mistaken for
+    /// them, but never more than the store has freed, nor more than it once had.
     pub fn update(&mut self, measured: &Measurement, call_bytes: u64) -> u64 {
         let resident = measured.store.index_bytes + measured.store.value_bytes + measured.stream_bytes;
         let freed = std::mem::replace(&mut self.last_resident_bytes, resident).saturating_sub(resident);

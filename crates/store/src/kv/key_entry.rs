@@ -181,7 +181,7 @@ impl KeyEntry {
         self.content.replace_value(value).filter(|_| was_live)
     }
 
-    /// Deletes an existing key without allocating or freeing memory, which keeps bulk deletions fast.
+    /// Deletes an existing key, normally without allocating or freeing memory, which keeps bulk deletions fast.
     ///
     /// The value stays in memory until [`Self::free_deleted_value`].
     #[inline]

@@ -97,8 +97,8 @@ async fn until_writable(client: &Client) {
     until("the alarm ends", async || client.try_put(put("a", "1")).await).await;
 }
 
-fn watch_client(member: &Member) -> pb::watch_client::WatchClient<Channel> {
-    pb::watch_client::WatchClient::new(Endpoint::from_shared(member.url().to_owned()).expect("a URL").connect_lazy())
+fn connect(member: &Member) -> Channel {
+    Endpoint::from_shared(member.url().to_owned()).expect("a URL").connect_lazy()
 }
 
 fn creation(create: pb::WatchCreateRequest) -> pb::WatchRequest {
@@ -200,7 +200,8 @@ async fn a_client_that_leaks_watches_is_refused_alone() {
     let Some((member, peak)) = start() else { return };
     let create = pb::WatchCreateRequest { key: vec![b'k'; 2_000].into(), ..Default::default() };
     let requests = tokio_stream::iter(std::iter::repeat_n(creation(create), 70_000));
-    let mut leak = watch_client(&member).watch(requests).await.expect("a stream").into_inner();
+    let mut leak =
+        pb::watch_client::WatchClient::new(connect(&member)).watch(requests).await.expect("a stream").into_inner();
     let mut refusals = Vec::new();
     for _ in 0..70_000 {
         let response = leak.message().await.expect("no error").expect("no end");
@@ -221,7 +222,8 @@ async fn a_client_that_leaks_watches_is_refused_alone() {
 #[tokio::test]
 async fn a_client_that_leaks_streams_is_refused_alone() {
     let Some((member, peak)) = start() else { return };
-    let mut client = watch_client(&member);
+    let channel = connect(&member);
+    let mut client = pb::watch_client::WatchClient::new(channel.clone());
     let mut leaked = Vec::new();
     let refusal = loop {
         match client.watch(tokio_stream::pending()).await {
@@ -234,6 +236,8 @@ async fn a_client_that_leaks_streams_is_refused_alone() {
     };
     assert_eq!(refusal.message(), EtcdError::RequestTooManyRequests.text());
     assert!(leaked.len() > 4_000, "{} streams", leaked.len());
+    let renewal = tokio_stream::once(pb::LeaseKeepAliveRequest { id: 1 });
+    pb::lease_client::LeaseClient::new(channel).lease_keep_alive(renewal).await.expect("leases can be renewed");
     assert_serves_a_watch(&member).await;
 }
 
@@ -388,21 +392,21 @@ async fn a_short_read_from_the_disk_passes_long_ones() {
     }
     flood.compact(1, true).await.expect("a compaction commits the database");
 
-    // Neither reply can begin before its values are read, so the beginnings show the order of the reads.
-    let begun = || {
-        let page = "etcd_server_request_duration_seconds_count{success=\"true\",type=\"Range\"}";
-        http::metric(member.url(), page).unwrap_or(0.0)
+    // A range counts in this metric once its values are read, however slowly its client receives them.
+    let reads = || {
+        let name = "etcd_server_request_duration_seconds_count{success=\"true\",type=\"Range\"}";
+        http::metric(member.url(), name).unwrap_or(0.0)
     };
     let list = |_| {
         let mut client = flood.kv();
         tokio::spawn(async move { client.range(whole_range()).await.map(drop) })
     };
     let _lists = Vec::from_iter((0..300).map(list));
-    until_value("the lists are being read", begun, |count| *count > 4.0).await;
+    until_value("the lists are being read", reads, |count| *count > 4.0).await;
     // One of two new connections shares the thread of the flood.
     let quiet = [(); 2].map(|()| Client::new(member.url()));
     join_all(quiet.iter().map(|client| client.get("small"))).await;
-    assert!(begun() < 250.0, "{} reads were first", begun());
+    assert!(reads() < 250.0, "{} reads were first", reads());
 }
 
 #[tokio::test]

@@ -6,8 +6,7 @@
 use crate::event::key_of;
 use crate::revision::KvBytes;
 
-/// The bit of [`Numbers::head_and_flag`] that marks a key which a bulk deletion has deleted without allocating
-/// (`KeyEntry::delete_in_place`).
+/// The bit of [`Numbers::head_and_flag`] that marks a key whose latest revision is a `KeyEntry::packed_tombstone`.
 const DELETED_IN_PLACE: u32 = 1;
 
 /// Computes a key's head: a 23-bit number that lets a search order most keys without reading them.
