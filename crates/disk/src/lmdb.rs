@@ -30,6 +30,7 @@ mod long_keys;
 mod map_size;
 mod mapped_pages;
 mod open_reads;
+mod read_ahead;
 mod read_only;
 mod reading;
 mod record_stream;
@@ -75,6 +76,7 @@ pub use verify::find_damage;
 
 use checksums::{TREES, Tree};
 use mapped_pages::ScannedPages;
+use read_ahead::ReadAhead;
 use reading::Reader;
 use shrink::Mirror;
 use sizes::page_bytes;
@@ -325,6 +327,7 @@ pub struct Generation {
     failure: Mutex<Option<BackendError>>,
     /// The part of the memory map that scans have read since its pages were last released.
     scanned: Mutex<ScannedPages>,
+    read_ahead: ReadAhead,
     /// The backend's gauge of open read transactions. Set when this generation becomes live.
     open_reads: OnceLock<Arc<Gauge>>,
     /// The first damage that a read or a scrub has found.
@@ -392,6 +395,7 @@ impl Generation {
             record_bytes: AtomicU64::new(0),
             failure: Mutex::new(None),
             scanned: Mutex::default(),
+            read_ahead: ReadAhead::default(),
             open_reads: OnceLock::new(),
             damage: OnceLock::new(),
             omits_damage: false,
@@ -467,7 +471,7 @@ impl Generation {
             let is_consequence = matches!(error, heed::Error::Mdb(heed::MdbError::Panic));
             is_consequence.then(|| self.failure.lock().clone()).flatten().unwrap_or_else(|| self.error("read", error))
         })?;
-        Ok(Reader { generation: self, transaction })
+        Ok(Reader { generation: self, transaction, fetch: self.read_ahead.begin_fetch().into() })
     }
 
     /// See [`Backend::commit`]. After a failure every later commit fails with the same error.
@@ -606,7 +610,7 @@ fn backend_error(operation: &str, directory: &Path, error: heed::Error) -> Backe
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Opens an LMDB environment. The kernel's read-ahead stays on, since hashes and copies need it. Reads of single values
-/// avoid its cost with [`mapped_pages::prefetch`].
+/// avoid its cost with [`mapped_pages::prefetch`] and [`read_ahead`].
 fn open_environment(directory: &Path, options: LmdbOptions) -> Result<Env<WithoutTls>, heed::Error> {
     // If a program restarts an embedded member immediately, a thread of the previous member may still be reading.
     if let Some(closing) = heed::env_closing_event(directory) {

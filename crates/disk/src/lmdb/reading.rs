@@ -1,6 +1,7 @@
 //! Reads records of a generation. Every record passes [`Generation::verified`] on its way out of LMDB.
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::ops::{Bound, ControlFlow};
 
 use heed::RoTxn;
@@ -13,6 +14,7 @@ use super::finding::Flaw;
 use super::long_keys::{InKeyOrder, original_record, stored_key};
 use super::mapped_pages::{self, ScannedPages};
 use super::open_reads::OpenRead;
+use super::read_ahead::Fetch;
 
 type Record<'t> = (&'t [u8], &'t [u8]);
 
@@ -99,11 +101,16 @@ impl Generation {
 pub(super) struct Reader<'g> {
     pub(super) generation: &'g Generation,
     pub(super) transaction: OpenRead<'g>,
+    pub(super) fetch: RefCell<Fetch<'g>>,
 }
 
 impl Reader<'_> {
+    fn locate_revision(&self, key: &[u8]) -> Result<Option<&[u8]>, BackendError> {
+        Ok(self.locate(Bucket::Key, key)?.inspect(|stored| self.fetch.borrow_mut().record(stored)))
+    }
+
     fn prefetch<'v>(&self, values: impl IntoIterator<Item = &'v [u8]>) {
-        if self.generation.size_bytes() >= PREFETCHED_FILE_BYTES_MIN {
+        if self.generation.size_bytes() >= PREFETCHED_FILE_BYTES_MIN || self.fetch.borrow().is_scattered {
             mapped_pages::prefetch(values);
         }
     }
@@ -138,7 +145,7 @@ impl ReadTransaction for Reader<'_> {
     ) -> Result<Vec<Option<Cow<'_, [u8]>>>, BackendError> {
         let (mut located, mut bytes) = (Vec::new(), 0);
         for key in revisions.iter().map(|revision| revision.to_key()) {
-            let stored = self.locate(Bucket::Key, &key)?;
+            let stored = self.locate_revision(&key)?;
             located.push(stored.map(|stored| (key, stored)));
             bytes += stored.map_or(0, <[u8]>::len);
             if bytes >= bytes_max {
@@ -179,7 +186,7 @@ impl ReadTransaction for Reader<'_> {
     fn revision_length(&self, revision: Revision) -> Result<Option<usize>, BackendError> {
         let checksum_bytes = if self.generation.has_checksums() { CHECKSUM_BYTES } else { 0 };
         let key = revision.to_key();
-        let stored = self.locate(Bucket::Key, &key)?;
+        let stored = self.locate_revision(&key)?;
         if let Some(stored) = stored.filter(|stored| stored.len() > UNVERIFIED_LENGTH_MAX) {
             self.generation.verified(Tree::Bucket(Bucket::Key), (&key, stored), None)?;
         }
@@ -196,6 +203,9 @@ impl ReadTransaction for Reader<'_> {
         if until.is_some_and(|until| from >= until) {
             return Ok(());
         }
+
+        // A scan needs the read-ahead, even after a scattered fetch.
+        self.fetch.replace(self.generation.read_ahead.begin_fetch());
 
         let from = if from.is_empty() { Bound::Unbounded } else { Bound::Included(from) };
         let until = until.map_or(Bound::Unbounded, Bound::Excluded);
