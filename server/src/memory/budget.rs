@@ -130,11 +130,12 @@ impl Budget {
         self.index_max.store(index_max.max(plan.calls_min()), Relaxed);
         self.withheld_bytes.store(measured.withheld_bytes, Relaxed);
 
-        // Rather than be refused, waiting calls and connections may take half of the reserve too.
+        // Rather than be refused, connections may take half of the reserve too. Waiting calls get less of it, because
+        // their writes will need the rest.
         let left_beside = |bytes| (plan.limit - plan.reserve() / 2).saturating_sub(bytes);
         let unused = left_beside(measured.anonymous_bytes);
         let overdraft = (self.call_bytes() as u64 + unused).saturating_sub(plan.calls(resident));
-        self.overdraft.store(overdraft.min(plan.reserve() / 2) as usize, Relaxed);
+        self.overdraft.store(overdraft.min(plan.reserve() / 8) as usize, Relaxed);
 
         // If connections need less than planned, as idle ones do, more fit.
         let planned = left_beside(measured.store.index_bytes + measured.stream_bytes) / CONNECTION_BYTES;
