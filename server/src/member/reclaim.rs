@@ -21,7 +21,7 @@ use super::quota_recovery::has_space_and_memory;
 use super::reports;
 use crate::limits::MEMORY_CHECK_INTERVAL;
 
-/// A smaller file is not worth a defragmentation.
+/// A database file below this size is not defragmented automatically.
 const SHRUNK_BYTES_MIN: u64 = 32 << 20;
 
 /// The members take turns of this length, by the time of day, at whose beginning one of them may start to shrink.

@@ -176,7 +176,7 @@ impl Account {
         }
     }
 
-    /// Whether further calls of the connection are refused.
+    /// Whether the connection holds so much memory that its further calls get "too many requests".
     #[inline]
     pub fn is_full(&self) -> bool {
         self.is_at_cap() || is_too_much(self.bytes(), || self.budget().free_for_calls())

@@ -455,7 +455,7 @@ impl FramedBody {
     /// Waits for the turn of a complete compressed message, and then for the memory into which it is inflated.
     fn poll_may_inflate(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
         if !self.incomplete.is_paused() {
-            // A connection that has reached its limit is refused by the caller.
+            // If the connection holds too much memory, `poll_message` answers "too many requests".
             if self.incomplete.is_full() {
                 return Poll::Pending;
             }

@@ -90,7 +90,7 @@ impl StoreReply {
         }
         let budget = self.respond.account().budget();
         let bytes_max = budget.capacity() / 5 * 3;
-        // Another fifth is for connections with one smaller sort, so that unread sorts do not shut them out.
+        // A connection's only sort may use another fifth of the capacity, so other clients' sorts do not block it.
         let extra_bytes = if held.is_alone() && held.bytes() <= bytes_max / 3 { bytes_max / 3 } else { 0 };
         let is_short = budget.call_bytes().saturating_sub(budget.granted(Pool::Memory) / 2) > bytes_max + extra_bytes;
 
