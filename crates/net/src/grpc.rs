@@ -176,6 +176,14 @@ impl MessageFrames {
         self.unframer.head().map(|(_, length)| length)
     }
 
+    /// Allocates the rest of the announced message at once. A buffer that doubles would take up to twice the message's
+    /// size, and leave as much again in the allocator.
+    pub fn reserve_announced(&mut self) {
+        if let Some(length) = self.announced_bytes() {
+            self.unframer.reserve((HEAD_BYTES + length).saturating_sub(self.waiting_bytes()));
+        }
+    }
+
     /// Drops the bytes of an incomplete message and frees their memory.
     pub fn clear(&mut self) {
         self.unframer = Unframer::default();
@@ -198,8 +206,7 @@ impl MessageFrames {
     /// Whether [`Self::take_message`] would inflate a message, which costs far more than receiving it did.
     #[inline]
     pub fn has_compressed_message(&self) -> bool {
-        let is_complete = |length| self.waiting_bytes() - HEAD_BYTES >= length;
-        self.encoding.is_some() && self.unframer.head().is_some_and(|(flag, length)| flag == 1 && is_complete(length))
+        self.encoding.is_some() && matches!(self.unframer.head(), Some((1, _))) && self.unframer.peek().is_some()
     }
 
     /// The length that a complete compressed message will have once it is inflated, according to gzip's trailer.

@@ -438,6 +438,9 @@ impl FramedBody {
             }
             if let Some(bytes) = self.frames.announced_bytes() {
                 std::task::ready!(self.incomplete.poll_grant(bytes, bytes, context))?;
+                if self.incomplete.is_granted() {
+                    self.frames.reserve_announced();
+                }
             }
             match self.body.poll_data(context) {
                 Poll::Pending => return Poll::Pending,

@@ -66,6 +66,10 @@ impl IncompleteMessage {
         matches!(self.state, State::Paused(_))
     }
 
+    pub fn is_granted(&self) -> bool {
+        matches!(self.state, State::Granted)
+    }
+
     /// Waits until more may be read of a message whose length is in the range from `bytes_min` to `bytes_max`.
     pub fn poll_grant(
         &mut self,
