@@ -44,8 +44,8 @@ use self::replication::{Flow, SnapshotSendState};
 pub use self::rollback::VotingFloor;
 pub use self::start::Start;
 use crate::limits::{
-    APPEND_MESSAGE_BYTES_MAX, APPEND_MESSAGES_INFLIGHT_MAX, APPLY_STEP_BYTES_MAX, LOG_WINDOW_ELECTION_TIMEOUTS,
-    UNPERSISTED_BATCHES_MAX,
+    APPEND_BYTES_INFLIGHT_MAX, APPEND_MESSAGE_BYTES_MAX, APPEND_MESSAGES_INFLIGHT_MAX, APPLY_STEP_BYTES_MAX,
+    LOG_WINDOW_ELECTION_TIMEOUTS, UNPERSISTED_BATCHES_MAX,
 };
 use crate::log_window::LogWindow;
 pub use kvorum_api::{HardState, LogEntry};
@@ -170,6 +170,8 @@ pub struct Consensus {
     avoids_leadership: bool,
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
+    /// The bytes of entries that may be in flight to one follower.
+    inflight_bytes_max: usize,
     /// The state of database transfers, by follower id.
     transfers: BTreeMap<u64, SnapshotSendState>,
     /// A `MsgTimeoutNow` that told this member to take over leadership, and for how many more ticks it is retried.
@@ -252,6 +254,7 @@ impl Consensus {
             succeeds_gone_leader: false,
             avoids_leadership: false,
             flows: BTreeMap::new(),
+            inflight_bytes_max: APPEND_BYTES_INFLIGHT_MAX,
             transfers: BTreeMap::new(),
             order: None,
             outbox: Vec::new(),

@@ -149,6 +149,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
     consensus.limit_log_window(clamp(config.files.snapshot_catchup_entries));
     let write_stage = memory::MemoryPlan::of_this_process().write_stage();
     consensus.limit_log_window_bytes(2 * write_stage);
+    consensus.limit_inflight_bytes(4 * write_stage);
     if !replay::can_rebuild(&files, &settings) {
         consensus.send_database_to_empty_members();
     }

@@ -82,14 +82,14 @@ pub(super) struct SnapshotSendState {
 impl Flow {
     /// Forgets the appends that are acknowledged up to `confirmed`, or that raft will send again. Then caps raft's
     /// messages in flight, so that they stay within the byte limit even if every further message is full.
-    fn limit(&mut self, progress: &mut Progress, confirmed: u64) {
+    fn limit(&mut self, progress: &mut Progress, confirmed: u64, bytes_max: usize) {
         while let Some((_, bytes)) = self.inflight.front().filter(|(last, _)| *last <= confirmed) {
             self.inflight_bytes -= bytes;
             self.inflight.pop_front();
         }
         self.forget_from(progress.next_idx);
 
-        let room = APPEND_BYTES_INFLIGHT_MAX.saturating_sub(self.inflight_bytes);
+        let room = bytes_max.saturating_sub(self.inflight_bytes);
         let counted = self.inflight.len() - self.inflight.len() % INFLIGHT_STEP_MESSAGES;
         let messages = counted + room.div_ceil(APPEND_MESSAGE_BYTES_MAX as usize);
         progress.ins.set_cap(messages.min(APPEND_MESSAGES_INFLIGHT_MAX));
@@ -111,6 +111,13 @@ impl Flow {
 }
 
 impl Consensus {
+    /// Lowers the bytes of entries in flight to each follower, for a member with little memory. The entries stay in
+    /// memory while their follower is silent.
+    pub fn limit_inflight_bytes(&mut self, bytes_max: usize) {
+        let bytes_min = INFLIGHT_STEP_MESSAGES * APPEND_MESSAGE_BYTES_MAX as usize;
+        self.inflight_bytes_max = bytes_max.clamp(bytes_min, APPEND_BYTES_INFLIGHT_MAX);
+    }
+
     /// The entries to read from the write-ahead log for a lagging follower, if any. Of several followers, the one that
     /// lacks the fewest entries is served first.
     ///
@@ -187,7 +194,7 @@ impl Consensus {
                 flow.inflight_bytes += bytes;
                 flow.sent_until = last.index;
                 flow.may_have = flow.may_have.max(last.index);
-                flow.limit(progress, progress.matched);
+                flow.limit(progress, progress.matched, self.inflight_bytes_max);
                 true
             }
             (MessageType::MsgSnapshot, _) => {
@@ -248,7 +255,7 @@ impl Consensus {
             flow.may_have = 0;
             flow.offered = (response.reject_hint, response.log_term);
         } else {
-            flow.limit(progress, response.index);
+            flow.limit(progress, response.index, self.inflight_bytes_max);
             // The follower has caught up, so reset the backoff: earlier failures say nothing about the next transfer.
             if response.index >= self.applied.0 {
                 flow.lagging_ticks = 0;

@@ -132,6 +132,21 @@ fn a_follower_whose_log_or_database_stalls_is_sent_at_most_32_mib() {
 }
 
 #[test]
+fn a_leader_with_little_memory_sends_a_silent_follower_at_most_16_mib() {
+    let mut cluster = Cluster::new(3);
+    cluster.act(1, |raft, _| raft.consensus_mut().limit_inflight_bytes(MIB));
+    cluster.stalls = |member, _| member == 3;
+    for _ in 0..50 {
+        cluster.put_value(1, vec![0; MIB].into());
+        cluster.pass(100);
+    }
+    assert!((8 * MIB..=16 * MIB).contains(&cluster.sent_bytes[&3]), "{:?}", cluster.sent_bytes);
+    cluster.heal();
+    cluster.pass(200);
+    assert_eq!(revisions(&cluster), [51, 51]);
+}
+
+#[test]
 fn a_leader_without_a_majority_of_working_disks_takes_256_mib_from_any_member() {
     for asked in [1, 2] {
         let mut cluster = Cluster::new(3);
