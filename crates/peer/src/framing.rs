@@ -307,9 +307,13 @@ impl Decoder {
     ///
     /// Separate copies would have about the size of the store's values, and the allocator would place them among those
     /// values. Freeing the copies would then leave the store's memory pages half empty.
+    ///
+    /// Only a protobuf of more than half a buffer is copied. It would keep up to twice its size allocated.
     fn decode<M: prost::Message + Default>(&mut self, skipped: usize, length: usize) -> Result<M, FramingError> {
         self.buffer.advance(skipped);
-        M::decode(self.buffer.split_to(length).freeze()).map_err(|error| FramingError::Malformed(error.to_string()))
+        let bytes = self.buffer.split_to(length);
+        let bytes = if length > LARGE_BUFFER_BYTES / 2 { bytes.to_vec().into() } else { bytes.freeze() };
+        M::decode(bytes).map_err(|error| FramingError::Malformed(error.to_string()))
     }
 
     /// Reads the length prefix at `offset`. Returns `None` until the prefix and that many further bytes have arrived,
