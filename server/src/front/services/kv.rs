@@ -24,6 +24,7 @@ use crate::front::services::routes::KvMethod;
 use crate::front::thread::{CallContext, Proposals, Reads, wait_for_room};
 use crate::front::transport::{Call, Responder, Status, add_wait, decode, frame_of_reply, malformed};
 use crate::limits::COUNTED_REQUEST_BYTES_MIN;
+use crate::member::core::Core;
 use crate::memory::{Charge, Grant, Pool, Purpose};
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
 use store_reply::{ReplyOwner, StoreReply};
@@ -240,8 +241,7 @@ impl Kv {
         // A call that has not waited for its login began a moment ago, which saves reading the clock.
         let now =
             respond.record().filter(|record| record.waited.login == 0).map_or_else(Instant::now, |record| record.began);
-        let server_deadline = now + core.config.request_timeout;
-        let deadline = call.deadline.map_or(server_deadline, |deadline| deadline.min(server_deadline));
+        let deadline = write_deadline(core, now, call.deadline);
         let write = PendingWrite { respond, deadline, method, is_physical, _grant: None };
 
         let weight = data.len() + nested_bytes;
@@ -249,21 +249,45 @@ impl Kv {
             return self.proposals.gather(id, data, deadline, requester, write);
         }
         let this = Rc::clone(self);
-        self.in_turn(weight, write, move |write| this.proposals.gather(id, data, deadline, requester, write));
+        let propose = move |write: PendingWrite| this.proposals.gather(id, data, write.deadline, requester, write);
+        self.in_turn(weight, write, call.deadline, propose);
     }
 
     /// Calls `propose` when the log has room for a write of this weight.
-    fn in_turn(&self, weight: usize, mut write: PendingWrite, propose: impl FnOnce(PendingWrite) + 'static) {
-        let grant = match write.respond.account().grant(Pool::Log, weight) {
+    ///
+    /// The member's timeout is for a cluster that does not work, not for a long queue. So it begins anew for a write
+    /// that waits while others are applied. The caller's own deadline always holds.
+    fn in_turn(
+        &self,
+        weight: usize,
+        mut write: PendingWrite,
+        call_deadline: Option<Instant>,
+        propose: impl FnOnce(PendingWrite) + 'static,
+    ) {
+        let mut grant = match write.respond.account().grant(Pool::Log, weight) {
             Grant::Ready(_grant) => return propose(PendingWrite { _grant, ..write }),
-            awaited => tokio::time::timeout_at(write.deadline.into(), awaited),
+            awaited => awaited,
         };
-        let replies = Rc::clone(&self.context.replies);
+
+        let context = Rc::clone(&self.context);
+        let mut applied = context.core.reader.applied_index();
         tokio::task::spawn_local(async move {
-            match write.respond.unless_canceled(grant).await {
-                Some(Ok(grant)) => propose(PendingWrite { _grant: Some(grant), ..write }),
-                Some(Err(_)) => replies.fail(write.method, write.respond, EtcdError::Timeout),
-                None => replies.fail(write.method, write.respond, Status::canceled()),
+            let CallContext { core, replies, .. } = &*context;
+            loop {
+                let turn = tokio::time::timeout_at(write.deadline.into(), &mut grant);
+                let Some(turn) = write.respond.unless_canceled(turn).await else {
+                    return replies.fail(write.method, write.respond, Status::canceled());
+                };
+
+                let now = Instant::now();
+                if std::mem::replace(&mut applied, core.reader.applied_index()) < applied {
+                    write.deadline = write_deadline(core, now, call_deadline);
+                }
+                match turn {
+                    Ok(grant) => return propose(PendingWrite { _grant: Some(grant), ..write }),
+                    Err(_) if write.deadline > now => {}
+                    Err(_) => return replies.fail(write.method, write.respond, EtcdError::Timeout),
+                }
             }
         });
     }
@@ -293,6 +317,12 @@ impl Kv {
             context.replies.finish(method, respond, finished.map(|()| frame).map_err(Status::from));
         });
     }
+}
+
+/// When a write fails whose time begins `now`.
+fn write_deadline(core: &Core, now: Instant, call_deadline: Option<Instant>) -> Instant {
+    let server_deadline = now + core.config.request_timeout;
+    call_deadline.map_or(server_deadline, |deadline| deadline.min(server_deadline))
 }
 
 fn delete_range(message: Bytes) -> Result<Work, Status> {
