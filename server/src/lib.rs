@@ -29,7 +29,7 @@
 //! | `log-output` | one for each output of the log; a program calls `log::flush` before it exits | the reader of the log |
 //! | `traces` | sends traces, if they are enabled | the collector |
 //! | `outlook` | each second, notes incidents and judges reserves | raft's lock |
-//! | `memory` | up to ten times a second, compares the budget with the memory of the process; drops cached values, and asks for compactions | the index's lock |
+//! | `memory` | compares the budget with the memory of the process, the more often the less is free; drops cached values, and asks for compactions | the index's lock |
 //! | `outlook-files` | measures disks, memory and certificates; writes `member/incidents`. A stop does not wait for a measurement | the disk |
 //! | `history` | writes `member/history` when it has changed, five times a second. A start takes its commit index from there if the log has an older one | raft's lock, the disk |
 //! | `own-files` | twice a second, checks that log and database still have their paths, and pauses the member if not (`member/lost_files.rs`); looks for a request of `kvorumutl recover` | the log's lock, the disk |
@@ -42,6 +42,8 @@
 #![deny(missing_docs)]
 #![allow(rustdoc::private_intra_doc_links, reason = "hidden modules are documented for people who change them")]
 
+#[doc(hidden)]
+pub mod allocator;
 #[allow(missing_docs, reason = "fuzz targets use some of it")]
 mod archive_settings;
 pub mod config;

@@ -70,7 +70,7 @@ pub const STALL_TIME_MAX: Duration = Duration::from_secs(5);
 /// client can pass them.
 pub const LOGGED_WRITE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// How often the memory budget is compared with the memory of the process, unless plenty is free.
+/// How often work that waits for a measurement of the memory looks at the budget again.
 pub const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Size of the slices in which a range reply is read from the backend, on another thread.

@@ -3,6 +3,7 @@
 
 mod demo;
 mod greeting;
+mod heap;
 mod image_shell;
 mod restart;
 mod signals;
@@ -15,17 +16,17 @@ use std::time::Duration;
 
 use kvorum_base::ids::to_hex;
 use kvorum_base::manual;
-use kvorum_config::memory::{MemoryPlan, anonymous_bytes};
 use kvorum_config::{self as config, Command, Config, Failure, Mistake, Notice, Rejection};
 use kvorum_disk::LmdbBackend;
-use kvorum_server::huge_pages;
 use kvorum_server::log::{self, Level, LogConfig, Value};
 use kvorum_server::member::core::lifecycle::Lifecycle;
 use kvorum_server::start::Running;
 use kvorum_server::start::last_error;
 use kvorum_server::start::progress::StartProgress;
+use kvorum_server::{allocator, huge_pages};
 use rustix::process::Signal;
 
+use heap::return_freed_memory;
 use signals::StopRequests;
 
 const MEMORY_RETURN_INTERVAL: Duration = Duration::from_secs(10);
@@ -34,7 +35,7 @@ const MEMORY_RETURN_INTERVAL: Duration = Duration::from_secs(10);
 const START_STACK_BYTES: usize = 8 * 1024 * 1024;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: heap::Heap = heap::Heap;
 
 /// Runs before the allocator's own constructor, which already touches two huge pages.
 #[cfg(target_os = "linux")]
@@ -51,6 +52,7 @@ static BEFORE_MAIN: extern "C" fn() = {
 
 fn main() -> ExitCode {
     save_address_space();
+    allocator::return_freed_memory_with(return_freed_memory);
     log::report_panics();
     let code = run_command();
     log::flush();
@@ -67,27 +69,9 @@ fn save_address_space() {
     }
 }
 
-/// The allocator returns freed memory to the system during later allocations, and an idle member makes too few.
-#[allow(unsafe_code)]
-fn return_freed_memory() {
-    // SAFETY: this is the declaration in `mimalloc.h`, and any thread may call it at any time.
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
-    }
-    mi_collect(true);
-}
-
-/// Returns freed memory now and then, and promptly while a small member uses most of its limit.
 async fn keep_returning_freed_memory() {
     loop {
-        let plan = MemoryPlan::of_this_process();
-        let checks = if plan.is_tight() { 200 } else { 1 };
-        for _ in 0..checks {
-            tokio::time::sleep(MEMORY_RETURN_INTERVAL / checks).await;
-            if anonymous_bytes() > Some(plan.limit / 3 * 2) {
-                return_freed_memory();
-            }
-        }
+        tokio::time::sleep(MEMORY_RETURN_INTERVAL).await;
         return_freed_memory();
     }
 }

@@ -14,5 +14,5 @@ mod stranded;
 mod tests;
 
 pub use account::{Account, Accounts, Charge, Grant};
-pub use budget::{Budget, Measurement, Pool, Purpose};
+pub use budget::{Budget, Measurement, Pool, Purpose, danger};
 pub use stranded::Stranded;

@@ -53,6 +53,8 @@ pub struct WatchHub {
     pub(super) inner: Rc<Inner>,
     shared: Arc<PublisherShared>,
     history: Rc<dyn HistorySource>,
+    /// Whether an outbox held anything at the last [`Self::limit_unread_bytes`]. Idle streams need no visit.
+    had_unread_bytes: Cell<bool>,
 }
 
 impl WatchHub {
@@ -78,7 +80,7 @@ impl WatchHub {
         let state = RefCell::new(state);
         let is_broken = Cell::new(false);
         let inner = Rc::new(Inner { state, catch_up, outbox, queue, slices: Rc::default(), is_broken });
-        Rc::new(Self { inner, shared, history })
+        Rc::new(Self { inner, shared, history, had_unread_bytes: Cell::new(false) })
     }
 
     /// The two tasks that deliver events: one for synced watchers, and one that catches up unsynced watchers.
@@ -98,10 +100,18 @@ impl WatchHub {
     }
 
     /// Lets the outboxes of this thread hold about `bytes_max` together, and returns how much of that they hold now.
+    /// Each stream's [`super::WatcherMemory`] learns its own part.
     pub fn limit_unread_bytes(&self, bytes_max: usize) -> usize {
         let shared = &self.inner.outbox;
         shared.thread_bytes_max.set(bytes_max.min(shared.limits.thread_bytes));
-        shared.thread_bytes.get().min(bytes_max)
+
+        let bytes = shared.thread_bytes.get();
+        if self.had_unread_bytes.replace(bytes > 0) || bytes > 0 {
+            for (_, stream) in &mut self.inner.state.borrow_mut().streams {
+                stream.memory.record_unread(stream.outbox.encoded_bytes());
+            }
+        }
+        bytes.min(bytes_max)
     }
 
     /// How many watchers were canceled since the last call, because the revision that they needed was compacted.

@@ -70,6 +70,8 @@ pub trait WatcherMemory {
     fn has_room(&self) -> bool;
     fn add(&mut self, bytes: usize);
     fn remove(&mut self, bytes: usize);
+    /// Tells how much the stream's outbox holds, when [`WatchHub::limit_unread_bytes`] is called.
+    fn record_unread(&mut self, bytes: usize);
 }
 
 /// The memory of a watcher, without its key and range end.

@@ -318,6 +318,12 @@ impl OutboxHandle {
         self.state.borrow().is_full()
     }
 
+    /// The queued bytes that are in memory, which those of streamed responses are not.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        let state = self.state.borrow();
+        state.bytes - state.streamed.iter().map(|(left, _)| left.bytes).sum::<usize>()
+    }
+
     /// How many more bytes this stream may queue while the thread's unread watch events are at their limit. `None` if
     /// they are below it.
     pub(super) fn scarce_room(&self) -> Option<usize> {

@@ -47,6 +47,7 @@ pub fn start(
     spawn(core, deliver_mail(Arc::clone(core.mailbox(worker)), Rc::clone(&kv)));
     spawn(core, Rc::clone(accounts).serve());
     spawn(core, sweep(worker, Rc::clone(&kv), Rc::clone(&hub), Rc::clone(accounts)));
+    spawn(core, evict_when_overrun(Arc::clone(core), Rc::clone(&hub), Rc::clone(accounts)));
     spawn(core, report_when_wanted(Rc::clone(&context), Rc::clone(&hub)));
 
     let watch = Rc::new(Watch { context: Rc::clone(&context), hub });
@@ -105,6 +106,16 @@ async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accoun
         unread_events.set(hub.limit_unread_bytes(kv.context.core.budget.unread_event_bytes_max()));
         accounts.report();
         kv.context.core.records.turns.count(CountedThread::Connections(worker));
+    }
+}
+
+/// Closes connections whenever the process is about to run out of memory.
+async fn evict_when_overrun(core: Arc<Core>, hub: Rc<WatchHub>, accounts: Rc<Accounts>) {
+    loop {
+        accounts.until_overrun().await;
+        // This also tells each account how much its unread events take now.
+        hub.limit_unread_bytes(core.budget.unread_event_bytes_max());
+        accounts.evict();
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use kvorum_base::repeats::RepeatLimit;
 use kvorum_base::scheduling;
 use kvorum_watch::WatchConfig;
 use tokio::sync::mpsc;
@@ -100,6 +101,7 @@ async fn run(
                 tokio::select! {
                     () = connection::serve(dispatcher, config, Rc::clone(&account), stream, port) => {}
                     held_bytes = account.until_stalled() => warn_of_stall(client, held_bytes),
+                    held_bytes = account.until_evicted() => warn_of_eviction(client, held_bytes),
                     () = async { tokio::time::sleep(DIAGNOSIS_CONNECTION_TIME_MAX).await }, if is_brief => {}
                 }
                 drop(permit);
@@ -118,4 +120,17 @@ fn warn_of_stall(client: Option<SocketAddr>, held_bytes: usize) {
         held_bytes,
         "closed a connection whose client had stopped reading or sending, because other calls wait for its memory"
     );
+}
+
+fn warn_of_eviction(client: Option<SocketAddr>, held_bytes: usize) {
+    static CLOSED: RepeatLimit = RepeatLimit::per_second(1);
+    CLOSED.report(|repeated| {
+        tracing::warn!(
+            client = client.map(tracing::field::display),
+            held_bytes,
+            repeated,
+            "closed the connection that held most, because the member was about to run out of memory; give the \
+             member more memory"
+        );
+    });
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use kvorum_base::repeats::RepeatLimit;
+use kvorum_base::scheduling;
 use kvorum_config::memory::{MemoryPlan, anonymous_bytes};
 use kvorum_peer::Dialer;
 
@@ -10,15 +11,17 @@ use super::core::Core;
 use super::defragmentation::Defragmentation;
 use super::outlook::MEASURING_INTERVAL;
 use super::reclaim;
-use crate::limits::MEMORY_CHECK_INTERVAL;
-use crate::memory::{Measurement, Stranded};
+use crate::allocator;
+use crate::memory::{Measurement, Stranded, danger};
 
-/// How often the memory is measured while more than [`PLENTY_BYTES`] are free.
-const RELAXED_INTERVAL: Duration = Duration::from_secs(1);
-const PLENTY_BYTES: u64 = 2 << 30;
+/// The memory is measured again before a process that grows at this rate could be in danger, within these intervals.
+const GROWTH_BYTES_PER_MILLISECOND: u64 = 2 << 20;
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Runs until the member stops.
 pub fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
+    scheduling::prefer_short_slices();
     let work = async { tokio::join!(keep_measuring(core), reclaim::run(core, defragmentation, dialer)) };
     if let Err(error) = core.lifecycle.block_on(work)
         && !core.is_stopping()
@@ -35,23 +38,42 @@ async fn keep_measuring(core: &Core) {
         let plan = MemoryPlan::of_this_process();
         let read_at = Instant::now();
         while read_at.elapsed() < MEASURING_INTERVAL {
-            let anonymous_bytes = anonymous_bytes().unwrap_or(0);
-            update_budget(core, plan, anonymous_bytes, &mut stranded, &warnings);
-            let has_plenty = plan.limit.saturating_sub(anonymous_bytes) > PLENTY_BYTES;
-            tokio::time::sleep(if has_plenty { RELAXED_INTERVAL } else { MEMORY_CHECK_INTERVAL }).await;
+            let measured = measure(core, plan);
+            update_budget(core, plan, measured, &mut stranded, &warnings);
+            let safe_milliseconds =
+                danger(plan).saturating_sub(measured.anonymous_bytes) / GROWTH_BYTES_PER_MILLISECOND;
+            tokio::time::sleep(Duration::from_millis(safe_milliseconds).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
         }
     }
 }
 
-fn update_budget(core: &Core, plan: MemoryPlan, anonymous_bytes: u64, stranded: &mut Stranded, warnings: &RepeatLimit) {
-    let Core { budget, metrics, reader, .. } = core;
-    let mut measured = Measurement {
-        store: reader.resident(),
+fn measure(core: &Core, plan: MemoryPlan) -> Measurement {
+    // This may wait for the index's lock, so it comes before the figures that change quickly.
+    let store = core.reader.resident();
+
+    let mut used = anonymous_bytes();
+    if used > Some(plan.shared()) {
+        allocator::return_freed_memory();
+        used = anonymous_bytes();
+    }
+
+    Measurement {
+        store,
         connections: core.records.activity.connections(),
-        stream_bytes: budget.stream_bytes() as u64,
+        stream_bytes: core.budget.stream_bytes() as u64,
         withheld_bytes: core.archive.as_ref().map_or(0, |archive| archive.tail.bytes_max() as u64),
-        anonymous_bytes,
-    };
+        anonymous_bytes: used.unwrap_or(0),
+    }
+}
+
+fn update_budget(
+    core: &Core,
+    plan: MemoryPlan,
+    mut measured: Measurement,
+    stranded: &mut Stranded,
+    warnings: &RepeatLimit,
+) {
+    let Core { budget, metrics, reader, .. } = core;
     // The reserve covers what the allocator ordinarily keeps.
     let stranded_bytes = stranded.update(&measured, budget.call_bytes() as u64).saturating_sub(plan.reserve() / 2);
     measured.withheld_bytes += stranded_bytes;

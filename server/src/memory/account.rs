@@ -4,9 +4,11 @@
 //! flood gets two thirds of a pool, and ten floods leave a twentieth free, so a quiet client finds room at once. Only
 //! when very many connections want one large item each does the pool run out, and they take turns.
 //!
-//! A call is refused only if even waiting would take too much memory.
+//! A call is refused only if even waiting would take too much memory. **The holder pays**: a connection is closed if
+//! its client has stalled while others wait, or if it holds most when the process is about to run out of memory.
 
 use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
@@ -16,9 +18,10 @@ use std::task::{Context, Poll};
 use futures_util::task::AtomicWaker;
 use kvorum_base::fair_queue::{Choice, FairQueue};
 use kvorum_config::limits::BufferLimits;
+use slab::Slab;
 use tokio::sync::{Notify, oneshot};
 
-use super::budget::{Budget, Pool, Purpose, ThreadReport, call_bytes};
+use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, ThreadReport, call_bytes};
 use super::ledger::{Counts, Ledger};
 use crate::limits::{
     LARGE_MESSAGE_BYTES_MIN, MODEST_HOLDING_BYTES_MAX, SMALL_HOLDING_BYTES, STALL_TIME_MAX, WAITING_CALL_BYTES,
@@ -37,7 +40,7 @@ pub struct Accounts {
     changed: Notify,
     /// Signals that calls on some thread are starved.
     scarcity: Notify,
-    largest: RefCell<Weak<Account>>,
+    open: RefCell<Slab<Weak<Account>>>,
 }
 
 struct Waiter {
@@ -49,15 +52,25 @@ struct Waiter {
 impl Accounts {
     pub fn new(budget: &Arc<Budget>, thread: usize, limits: BufferLimits) -> Rc<Self> {
         let ledger = Ledger::new(Arc::clone(budget));
-        let (queues, is_awaited, is_starved, changed, scarcity, largest) = Default::default();
-        Rc::new(Self { ledger, thread, limits, queues, is_awaited, is_starved, changed, scarcity, largest })
+        let (queues, is_awaited, is_starved, changed, scarcity, open) = Default::default();
+        Rc::new(Self { ledger, thread, limits, queues, is_awaited, is_starved, changed, scarcity, open })
     }
 
     /// Opens the account of a new connection.
     pub fn open(self: &Rc<Self>, client: Option<SocketAddr>) -> Rc<Account> {
         let stream_window = self.ledger.budget.plan().stream_window();
-        let (held, moved_bytes, paused_streams, connection) = Default::default();
-        Rc::new(Account { all: Rc::clone(self), client, stream_window, held, moved_bytes, paused_streams, connection })
+        Rc::new_cyclic(|account| Account {
+            all: Rc::clone(self),
+            place: self.open.borrow_mut().insert(Weak::clone(account)),
+            client,
+            stream_window,
+            held: Counts::default(),
+            unread_event_bytes: Cell::default(),
+            moved_bytes: Cell::default(),
+            paused_streams: Cell::default(),
+            connection: AtomicWaker::default(),
+            eviction: Notify::new(),
+        })
     }
 
     /// Gives the waiting calls their grants, for as long as the thread runs.
@@ -77,16 +90,50 @@ impl Accounts {
         let mut queues = self.queues.borrow_mut();
         queues.iter_mut().for_each(|queue| queue.retain(|waiter| !waiter.grant.is_closed()));
 
+        // Calls usually hold little, and thousands of idle connections then need no visit.
+        let clients = if self.bytes() >= LARGE_MESSAGE_BYTES_MIN { self.clients() } else { Vec::new() };
+        let largest = clients.into_iter().max_by_key(|account| account.transient_bytes());
+
         let budget = &self.ledger.budget;
         *budget.reports[self.thread].lock() = ThreadReport {
             bytes: self.bytes(),
             waiting_calls: queues.iter().map(FairQueue::len).sum(),
             is_starved: self.is_starved[Pool::Memory as usize].get(),
-            holder: self.largest.borrow().upgrade().map_or((0, None), |largest| (largest.bytes(), largest.client)),
+            holder: largest.map_or((0, None), |largest| (largest.transient_bytes(), largest.client)),
         };
         if budget.is_starved() {
             self.scarcity.notify_waiters();
         }
+    }
+
+    /// Completes when the process is about to run out of memory. Then call [`Self::evict`].
+    pub async fn until_overrun(&self) {
+        self.ledger.budget.overrun.notified().await;
+    }
+
+    /// Closes the connections that hold most, until the process will be below its ceiling again. Each thread keeps a
+    /// small share, so clients that hold little do not pay for another thread's, nor for a program around the member.
+    pub fn evict(&self) {
+        let budget = &self.ledger.budget;
+        let mut holders = self.clients();
+        holders.retain(|account| account.evictable_bytes() >= LARGE_MESSAGE_BYTES_MIN);
+        holders.sort_by_key(|holder| Reverse(holder.evictable_bytes()));
+
+        let held: usize = holders.iter().map(|holder| holder.evictable_bytes()).sum();
+        let kept = budget.plan().calls_min() as usize / 2 / budget.reports.len();
+        let mut excess = budget.excess_bytes().min(held.saturating_sub(kept));
+        for holder in holders {
+            if excess == 0 {
+                break;
+            }
+            excess = excess.saturating_sub(holder.evictable_bytes());
+            holder.eviction.notify_one();
+        }
+    }
+
+    fn clients(&self) -> Vec<Rc<Account>> {
+        let open = self.open.borrow();
+        open.iter().filter_map(|(_, account)| account.upgrade()).filter(|account| account.client.is_some()).collect()
     }
 
     fn bytes(&self) -> usize {
@@ -114,15 +161,26 @@ impl Accounts {
 
 pub struct Account {
     all: Rc<Accounts>,
+    /// The key of this account in [`Accounts::open`].
+    place: usize,
     client: Option<SocketAddr>,
     /// How much of a request the client may send without a grant.
     pub stream_window: u32,
     held: Counts,
+    /// The thread counts these together, because connections share large values.
+    unread_event_bytes: Cell<usize>,
     /// How much the client has sent of large requests, and read of replies.
     moved_bytes: Cell<usize>,
     /// The requests that are not read because they wait for a grant.
     paused_streams: Cell<u32>,
     connection: AtomicWaker,
+    eviction: Notify,
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        self.all.open.borrow_mut().remove(self.place);
+    }
 }
 
 impl Account {
@@ -208,6 +266,18 @@ impl Account {
         self.moved_bytes.update(|moved| moved.wrapping_add(bytes));
     }
 
+    /// Records that the unread events of one Watch stream have changed from `before` to `now` bytes.
+    pub fn record_unread_events(&self, before: usize, now: usize) {
+        self.unread_event_bytes.update(|bytes| bytes + now - before);
+    }
+
+    /// Completes when the connection must be closed because the process is about to run out of memory. Returns how much
+    /// it holds.
+    pub async fn until_evicted(&self) -> usize {
+        self.eviction.notified().await;
+        self.evictable_bytes()
+    }
+
     /// Completes when the connection must be closed: others wait for its memory, and its client has hardly sent or read
     /// anything for [`STALL_TIME_MAX`]. Returns how much the transfers hold.
     pub async fn until_stalled(&self) -> usize {
@@ -242,12 +312,23 @@ impl Account {
     fn bytes(&self) -> usize {
         call_bytes(self.held.get())
     }
+
+    /// What the connection's calls and unread events take.
+    fn transient_bytes(&self) -> usize {
+        self.bytes() + self.unread_event_bytes.get()
+    }
+
+    /// What closing the connection would free. Work that the member has begun ends by itself, and no sooner.
+    fn evictable_bytes(&self) -> usize {
+        let [call, transfer, _served, _log, stream] = self.held.get();
+        call + transfer + stream + self.unread_event_bytes.get()
+    }
 }
 
 /// Whether a connection is refused more. One that holds little is never refused for what others hold.
 #[inline]
 fn is_too_much(held_bytes: usize, free_bytes: impl FnOnce() -> usize) -> bool {
-    held_bytes >= LARGE_MESSAGE_BYTES_MIN && held_bytes / 4 > free_bytes()
+    held_bytes >= LARGE_MESSAGE_BYTES_MIN && held_bytes / HOLDING_PER_FREE_BYTE > free_bytes()
 }
 
 /// A [`Charge`] that may have to wait for its turn.
@@ -293,12 +374,7 @@ impl Charge {
         }
         let Account { all, held, .. } = &*self.account;
         held.resize(self.purpose, before, bytes);
-        if all.ledger.resize(self.purpose, before, bytes) && self.account.client.is_some() {
-            let mut largest = all.largest.borrow_mut();
-            if largest.upgrade().is_none_or(|largest| largest.bytes() < self.account.bytes()) {
-                *largest = Rc::downgrade(&self.account);
-            }
-        }
+        all.ledger.resize(self.purpose, before, bytes);
         if bytes < before && all.is_awaited.iter().any(Cell::get) {
             all.changed.notify_one();
         }

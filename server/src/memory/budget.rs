@@ -1,8 +1,11 @@
-//! What the whole member holds, and what is left for calls:
+//! What the whole member holds, and what is left for calls. The plan divides the memory by what is counted:
 //!
 //! ```text
 //! calls = limit - reserve - index - cached values - connections - streams and watchers - withheld
 //! ```
+//!
+//! But no count is exact: the allocator rounds up and leaves gaps, and libraries have buffers of their own. So one rule
+//! comes before the plan: **clients may take more only while the measured process is below its ceiling**.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +17,26 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX, MODEST_HOLDING_BYTES_MAX};
+
+/// A connection is refused more once it holds this many times what is still free.
+pub(super) const HOLDING_PER_FREE_BYTE: usize = 4;
+
+/// The measured memory of the process up to which connections and their streams may grow. They stay, so they must leave
+/// room for a burst of writes.
+fn lasting_ceiling(plan: MemoryPlan) -> u64 {
+    plan.limit - plan.reserve() / 2
+}
+
+/// The measured memory up to which calls and the index may grow. The rest is left for the page cache, and for entries
+/// that are committed already.
+pub(super) fn ceiling(plan: MemoryPlan) -> u64 {
+    plan.limit - plan.reserve() / 4
+}
+
+/// The measured memory beyond which the member closes connections, so that the system does not end it.
+pub fn danger(plan: MemoryPlan) -> u64 {
+    plan.limit - plan.reserve() / 6
+}
 
 /// Why a call holds memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +107,7 @@ pub struct ThreadReport {
     pub waiting_calls: usize,
     /// Whether a call waits because of what other connections hold.
     pub is_starved: bool,
-    /// The bytes of a connection that holds much, and its client.
+    /// The bytes of the connection that holds most, and its client.
     pub holder: (usize, Option<SocketAddr>),
 }
 
@@ -96,15 +119,20 @@ pub struct Budget {
     withheld_bytes: AtomicU64,
     lingering_bytes: AtomicU64,
     connections_max: AtomicU64,
-    /// What all calls together may hold.
+    /// What the calls would hold with the process at its ceiling. Waiting calls may take that much.
+    calls_max: AtomicUsize,
+    /// The part of `calls_max` that the plan leaves to calls. Grants, sorts and unread events have shares of it.
     capacity: AtomicUsize,
-    /// What calls that wait may borrow from the reserve, because the process does not use it.
-    overdraft: AtomicUsize,
-    /// What the process has beyond all that is counted or reserved.
-    unexplained: AtomicUsize,
+    /// What the streams and watchers would hold with the process at its [`lasting_ceiling`].
+    streams_max: AtomicUsize,
+    /// By how much the process is above its ceiling.
+    excess_bytes: AtomicUsize,
+    leader_log_room: AtomicUsize,
     pub(super) held: [AtomicUsize; 5],
     /// Signals that a waiting call may fit now.
     pub(super) changed: Notify,
+    /// Signals that the process is about to run out of memory.
+    pub(super) overrun: Notify,
     pub(super) reports: Vec<Mutex<ThreadReport>>,
 }
 
@@ -112,35 +140,57 @@ impl Budget {
     pub fn new(plan: MemoryPlan, store: Resident, threads: usize) -> Self {
         let budget = Self { reports: (0..threads).map(|_| Mutex::default()).collect(), ..Self::default() };
         budget.record_store(store);
+        budget.follow_leader(None);
         budget.update(plan, &Measurement { store, ..Measurement::default() });
         budget
     }
 
-    /// Divides the memory anew. An allocation that nobody has counted slows the grants down from now on.
+    /// Divides the memory anew.
     pub fn update(&self, plan: MemoryPlan, measured: &Measurement) {
-        let resident = measured.fixed_bytes() + measured.store.value_bytes;
-        let explained = plan.reserve() + resident + self.call_bytes() as u64;
+        let Measurement { store, connections, stream_bytes, withheld_bytes, .. } = *measured;
+        let call_bytes = self.call_bytes() as u64;
         self.limit.store(plan.limit, Relaxed);
-        self.capacity.store(plan.calls(resident) as usize, Relaxed);
-        self.unexplained.store(measured.anonymous_bytes.saturating_sub(explained) as usize, Relaxed);
+        self.withheld_bytes.store(withheld_bytes, Relaxed);
+
+        // The counted bytes stand in for the measurement on systems that give none.
+        let counted = store.index_bytes + store.value_bytes + stream_bytes + call_bytes;
+        let used = measured.anonymous_bytes.max(counted);
+        self.excess_bytes.store(used.saturating_sub(ceiling(plan)) as usize, Relaxed);
+
+        // Every share has a floor, because a member must serve even if something else fills its memory.
+        let share = |held: u64, ceiling: u64| (held + ceiling).saturating_sub(used).max(plan.calls_min());
+
+        let calls_max = share(call_bytes, ceiling(plan));
+        self.calls_max.store(calls_max as usize, Relaxed);
+        self.capacity.store(plan.calls(measured.fixed_bytes() + store.value_bytes).min(calls_max) as usize, Relaxed);
+
+        // Calls give way to what stays, so a flood of them does not keep connections and watches out.
+        let lasting_ceiling = (lasting_ceiling(plan) + call_bytes).min(ceiling(plan));
+        self.streams_max.store(share(stream_bytes, lasting_ceiling) as usize, Relaxed);
+        let further_connections = lasting_ceiling.saturating_sub(used) / CONNECTION_BYTES;
+        self.connections_max.store((connections + further_connections).max(CONNECTIONS_MIN), Relaxed);
+
+        // Idle connections need less than planned, so they lower the index's limit only as far as they are measured.
+        let unexplained = used.saturating_sub(counted + withheld_bytes + plan.reserve() / 2);
+        let client_bytes = stream_bytes + unexplained.min(connections * CONNECTION_BYTES);
+        let planned = plan.index_max().min(plan.shared().saturating_sub(client_bytes)).saturating_sub(withheld_bytes);
+        let at_ceiling = share(store.index_bytes + store.value_bytes + call_bytes, ceiling(plan));
+        self.index_max.store(planned.clamp(plan.calls_min(), at_ceiling), Relaxed);
+
         self.changed.notify_waiters();
+        if used > danger(plan) {
+            self.overrun.notify_waiters();
+        }
+    }
 
-        let beside_streams = plan.index_max().min(plan.shared().saturating_sub(measured.stream_bytes));
-        let index_max = beside_streams.saturating_sub(measured.withheld_bytes);
-        self.index_max.store(index_max.max(plan.calls_min()), Relaxed);
-        self.withheld_bytes.store(measured.withheld_bytes, Relaxed);
+    /// The writes of its clients that a member with this memory lets into the log at a time.
+    pub fn log_room_of(plan: MemoryPlan) -> usize {
+        plan.write_stage().min(LOGGED_WRITE_BYTES_MAX)
+    }
 
-        // Rather than be refused, connections may take half of the reserve too. Waiting calls get less of it, because
-        // their writes will need the rest.
-        let left_beside = |bytes| (plan.limit - plan.reserve() / 2).saturating_sub(bytes);
-        let unused = left_beside(measured.anonymous_bytes);
-        let overdraft = (self.call_bytes() as u64 + unused).saturating_sub(plan.calls(resident));
-        self.overdraft.store(overdraft.min(plan.reserve() / 8) as usize, Relaxed);
-
-        // If connections need less than planned, as idle ones do, more fit.
-        let planned = left_beside(measured.store.index_bytes + measured.stream_bytes) / CONNECTION_BYTES;
-        let observed = measured.connections + unused / CONNECTION_BYTES;
-        self.connections_max.store(planned.max(observed).max(CONNECTIONS_MIN), Relaxed);
+    /// Lets no more writes into the log than the leader does. A small leader could not hold those of a large follower.
+    pub fn follow_leader(&self, log_room: Option<usize>) {
+        self.leader_log_room.store(log_room.unwrap_or(usize::MAX), Relaxed);
     }
 
     pub fn record_store(&self, store: Resident) {
@@ -186,7 +236,16 @@ impl Budget {
 
     /// How much more the calls may hold before all large ones are refused.
     pub(super) fn free_for_calls(&self) -> usize {
-        (self.capacity() + self.overdraft.load(Relaxed)).saturating_sub(self.call_bytes())
+        self.calls_max.load(Relaxed).saturating_sub(self.call_bytes())
+    }
+
+    pub(super) fn excess_bytes(&self) -> usize {
+        self.excess_bytes.load(Relaxed)
+    }
+
+    /// Whether the process is above its ceiling.
+    pub fn is_exhausted(&self) -> bool {
+        self.excess_bytes() > 0
     }
 
     /// What the unread watch events of one thread may take. Further events are read from history later.
@@ -201,13 +260,14 @@ impl Budget {
     /// How much more the streams and watchers may take. They leave the index room to grow.
     pub fn free_for_streams(&self) -> usize {
         let beside_index = self.plan().calls(self.index_bytes() + self.withheld_bytes.load(Relaxed)) as usize;
-        (beside_index / 8 * 7).saturating_sub(self.stream_bytes())
+        (beside_index / 8 * 7).min(self.streams_max.load(Relaxed)).saturating_sub(self.stream_bytes())
     }
 
     /// How much the streams and watchers have used of what a lone connection may take, where 1 is all.
     pub fn used_share_of_streams(&self) -> f64 {
         let used = self.stream_bytes() as f64;
-        used / ((used + self.free_for_streams() as f64) * 0.8)
+        let times_free = HOLDING_PER_FREE_BYTE as f64;
+        used / ((used + self.free_for_streams() as f64) * times_free / (times_free + 1.0))
     }
 
     /// The bytes of stored values that one transaction may write again, with `ignore_value`. That cannot be done in
@@ -224,10 +284,11 @@ impl Budget {
     /// in turn never take all room, because only grants let them end.
     pub fn room(&self, pool: Pool) -> usize {
         if pool == Pool::Log {
-            return self.plan().write_stage().min(LOGGED_WRITE_BYTES_MAX);
+            let room = Self::log_room_of(self.plan()).min(self.leader_log_room.load(Relaxed));
+            return if self.is_exhausted() { room / 4 } else { room };
         }
         let capacity = self.capacity();
-        let taken = self.held[Purpose::Call as usize].load(Relaxed) + self.unexplained.load(Relaxed);
+        let taken = self.held[Purpose::Call as usize].load(Relaxed);
         (capacity.saturating_sub(taken) / 2).max(capacity / 16)
     }
 

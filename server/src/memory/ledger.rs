@@ -39,13 +39,13 @@ impl Ledger {
         Self { budget, held: Counts::default(), reported: Counts::default() }
     }
 
-    /// Records that one item has changed its size. Returns whether the member's total has followed.
+    /// Records that one item has changed its size.
     #[inline]
-    pub(super) fn resize(&self, purpose: Purpose, from: usize, to: usize) -> bool {
+    pub(super) fn resize(&self, purpose: Purpose, from: usize, to: usize) {
         let total = self.held.resize(purpose, from, to);
         let reported = &self.reported.0[purpose as usize];
         if total.abs_diff(reported.get()) < UNREPORTED_BYTES_MAX {
-            return false;
+            return;
         }
 
         // If this thread's total has shrunk, the wrapping addition lowers the member's.
@@ -53,6 +53,5 @@ impl Ledger {
         if to < from {
             self.budget.changed.notify_waiters();
         }
-        true
     }
 }

@@ -95,7 +95,7 @@ fn a_flood_of_one_size_lets_smaller_calls_pass() {
 fn grants_follow_the_measured_memory_and_the_limit() {
     run(async |[accounts, _]| {
         let account = accounts.open(None);
-        for (limit, anonymous, expected) in [(256, 96, 80), (256, 196, 30), (256, 300, 10), (512, 96, 192)] {
+        for (limit, anonymous, expected) in [(256, 20, 80), (256, 196, 18), (256, 300, 8), (512, 96, 192)] {
             let measured = Measurement { anonymous_bytes: anonymous << 20, ..Measurement::default() };
             account.budget().update(MemoryPlan { limit: limit << 20 }, &measured);
             assert_eq!(fill(|| accounts.open(None)).len(), expected);
@@ -153,7 +153,8 @@ fn a_connection_that_waits_for_the_disk_has_not_stalled() {
 fn only_connections_that_hold_much_are_refused() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let mut held = [0, 4 * MIB, 1_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
-    held[0].account().budget().update(PLAN, &Measurement { anonymous_bytes: PLAN.reserve(), ..Measurement::default() });
+    let anonymous_bytes = super::budget::ceiling(PLAN) - (172 << 20);
+    held[0].account().budget().update(PLAN, &Measurement { anonymous_bytes, ..Measurement::default() });
     for (flood_mib, refused) in [(137, 0), (138, 1), (170, 1), (172, 2), (0, 0)] {
         held[0].set(flood_mib * MIB);
         assert_eq!(held.iter().filter(|charge| charge.account().is_full()).count(), refused, "{flood_mib}");
@@ -165,10 +166,79 @@ fn waiting_calls_borrow_only_what_the_process_does_not_use() {
     let waiting = Account::for_test().charge(Purpose::Call, 20 * MIB);
     let plan = MemoryPlan { limit: 256 << 20 };
     let store = Resident { index_bytes: plan.index_max(), ..Resident::default() };
-    for (anonymous_mib, is_refused) in [(180, false), (203, false), (204, true)] {
+    for (anonymous_mib, is_refused) in [(180, false), (227, false), (228, true)] {
         let measured = Measurement { store, anonymous_bytes: anonymous_mib << 20, ..Measurement::default() };
         waiting.account().budget().update(plan, &measured);
         assert_eq!(waiting.account().is_full(), is_refused, "{anonymous_mib} MiB");
+    }
+}
+
+/// Tells the budget of a member with 256 MiB what was measured.
+fn measure(budget: &Budget, index_mib: u64, connections: u64, anonymous_mib: u64) {
+    let store = Resident { index_bytes: index_mib << 20, ..Resident::default() };
+    let stream_bytes = budget.stream_bytes() as u64;
+    let measured =
+        Measurement { store, connections, stream_bytes, anonymous_bytes: anonymous_mib << 20, withheld_bytes: 0 };
+    budget.record_store(store);
+    budget.update(MemoryPlan { limit: 256 << 20 }, &measured);
+}
+
+#[test]
+fn watchers_do_not_get_memory_that_deleted_keys_have_not_returned() {
+    let budget = budget();
+    for (anonymous_mib, free_mib) in [(60, 105), (170, 38), (250, 16)] {
+        measure(&budget, 40, 1, anonymous_mib);
+        assert_eq!(budget.free_for_streams() / MIB, free_mib, "{anonymous_mib} MiB");
+    }
+}
+
+#[test]
+fn the_index_gets_what_connections_and_the_allocator_leave() {
+    let budget = budget();
+    let cases = [
+        ("an ordinary load", 100, 300, 180, 144),
+        ("idle connections, which take less than planned", 20, 5_000, 168, 60),
+        ("gaps in the allocator's pages", 130, 1, 230, 132),
+        ("a program around the member", 1, 1, 250, 16),
+    ];
+    for (case, index_mib, connections, anonymous_mib, index_max_mib) in cases {
+        measure(&budget, index_mib, connections, anonymous_mib);
+        assert_eq!(budget.index_max() >> 20, index_max_mib, "{case}");
+    }
+}
+
+#[test]
+fn the_log_takes_no_more_than_the_leader_and_the_process_can_hold() {
+    let budget = budget();
+    for (of_leader, anonymous_mib, room_mib) in [(None, 0, 4), (Some(16), 0, 4), (Some(2), 0, 2), (None, 233, 1)] {
+        measure(&budget, 0, 0, anonymous_mib);
+        budget.follow_leader(of_leader.map(|mib| mib * MIB));
+        assert_eq!(budget.room(Pool::Log), room_mib * MIB);
+    }
+}
+
+#[test]
+fn those_who_hold_most_are_evicted_only_in_danger_and_only_until_the_process_fits() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let hold = |purpose, mib| accounts.open("10.0.0.1:1".parse().ok()).charge(purpose, mib * MIB);
+    let held = [(Purpose::Served, 30), (Purpose::Call, 9), (Purpose::Stream, 7), (Purpose::Transfer, 0)];
+    let held = held.map(|(purpose, mib)| hold(purpose, mib));
+    held[3].account().record_unread_events(0, 8 * MIB);
+    let modest = hold(Purpose::Transfer, 3);
+
+    for (anonymous_mib, expected) in
+        [(240, [0, 0, 0, 0]), (241, [0, 1, 0, 0]), (248, [0, 1, 0, 1]), (999, [0, 1, 1, 1])]
+    {
+        let mut overrun = Box::pin(accounts.until_overrun());
+        assert!((&mut overrun).now_or_never().is_none());
+        measure(modest.account().budget(), 0, 5, anonymous_mib);
+        if overrun.now_or_never().is_some() {
+            accounts.evict();
+        }
+
+        let is_evicted = |charge: &Charge| charge.account().until_evicted().now_or_never().is_some();
+        assert_eq!(held.each_ref().map(|charge| u8::from(is_evicted(charge))), expected, "{anonymous_mib} MiB");
+        assert!(!is_evicted(&modest));
     }
 }
 

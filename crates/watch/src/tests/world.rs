@@ -236,6 +236,8 @@ impl WatcherMemory for Rc<Cell<isize>> {
     fn remove(&mut self, bytes: usize) {
         self.update(|free| free + bytes.cast_signed());
     }
+
+    fn record_unread(&mut self, _: usize) {}
 }
 
 impl World {

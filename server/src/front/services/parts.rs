@@ -20,12 +20,12 @@ use kvorum_api::{Code, EtcdError, GrpcMethod, mvccpb};
 use kvorum_watch::{OutboxReceiver, StreamEnd, serve_stream};
 use prost::Message;
 
-use super::watch::Watch;
+use super::watch::{StreamMemory, Watch};
 use crate::front::thread::left_behind;
 use crate::front::transport::{Call, ReplyPart, Responder, Status};
 use crate::limits::STREAM_BYTES;
 use crate::member::core::Core;
-use crate::memory::{Account, Purpose};
+use crate::memory::Account;
 
 /// Authorizes a unary call and passes it to its service.
 pub type BeginPart<'a> = dyn Fn(Call, Bytes, Responder) + 'a;
@@ -96,7 +96,7 @@ impl<'a> Parts<'a> {
         // The stream of requests stays open, and with it the watches.
         let requests = iter(requests).chain(pending());
         let hub = Rc::clone(&self.watch.hub);
-        let memory = Box::new(self.account.charge(Purpose::Stream, STREAM_BYTES));
+        let memory = StreamMemory::new(&self.account, STREAM_BYTES);
         let service =
             Box::pin(serve_stream(hub, requests, outbox, memory, gate, Rc::default(), left_behind(self.core)));
         Events { service, receiver, responses: Unframer::default(), events: VecDeque::new() }

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use crate::front::thread::{CallContext, interruption, left_behind, refusal_while_left_behind};
 use crate::front::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed};
 use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
-use crate::memory::{Charge, Purpose};
+use crate::memory::{Account, Charge, Purpose};
 
 /// The request halves of one connection's Watch streams. The connection's task reads them at the end of the turn in
 /// which it received the client's bytes; proposals of that turn are made afterwards. So a watch sees a put that was
@@ -114,17 +114,40 @@ impl Stream for Requests {
     }
 }
 
-impl WatcherMemory for Charge {
+/// Counts one Watch stream for its connection.
+pub(super) struct StreamMemory {
+    watchers: Charge,
+    unread_bytes: usize,
+}
+
+impl StreamMemory {
+    /// `bytes` are those of the stream itself, unless its call counts them.
+    pub(super) fn new(account: &Rc<Account>, bytes: usize) -> Box<Self> {
+        Box::new(Self { watchers: account.charge(Purpose::Stream, bytes), unread_bytes: 0 })
+    }
+}
+
+impl WatcherMemory for StreamMemory {
     fn has_room(&self) -> bool {
-        self.account().has_room_for_streams()
+        self.watchers.account().has_room_for_streams()
     }
 
     fn add(&mut self, bytes: usize) {
-        self.set(self.bytes() + bytes);
+        self.watchers.set(self.watchers.bytes() + bytes);
     }
 
     fn remove(&mut self, bytes: usize) {
-        self.set(self.bytes() - bytes);
+        self.watchers.set(self.watchers.bytes() - bytes);
+    }
+
+    fn record_unread(&mut self, bytes: usize) {
+        self.watchers.account().record_unread_events(std::mem::replace(&mut self.unread_bytes, bytes), bytes);
+    }
+}
+
+impl Drop for StreamMemory {
+    fn drop(&mut self) {
+        self.record_unread(0);
     }
 }
 
@@ -136,7 +159,7 @@ pub struct Watch {
 impl Watch {
     /// Starts a Watch stream, which lasts until the client disconnects, or the member stops or is left behind.
     pub fn begin(self: &Rc<Self>, call: Call, messages: MessageReader, respond: Responder, streams: &WatchStreams) {
-        let memory = Box::new(respond.account().charge(Purpose::Stream, 0));
+        let memory = StreamMemory::new(respond.account(), 0);
         let Some(stream) = respond.stream_of(self.context.core.history_name()) else { return };
         let (outbox, receiver) = self.hub.outbox(call.client);
         let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
