@@ -56,6 +56,7 @@ use std::time::{Duration, Instant};
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
+use kvorum_config::memory::MemoryPlan;
 use kvorum_disk::wal::Wal;
 use kvorum_disk::{LmdbBackend, MemberFiles, RealFileSystem, SnapDirectory};
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
@@ -87,6 +88,7 @@ use crate::member::replay_check;
 use crate::member::required_auth::RequiredAuth;
 use crate::member::snapshot_transfer::Snapshots;
 use crate::member::values;
+use crate::memory::Budget;
 use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
 use crate::start::inquiry::Network;
 use crate::start::ports::Ports;
@@ -497,6 +499,7 @@ fn peer_config(config: &Config, own: &CoreConfig, dialer: &Dialer, connections_m
         dialer: dialer.clone(),
         connections_max,
         head_time: config.requests.connection_limits.peer_head_time,
+        write_bytes_max: Budget::log_room_of(MemoryPlan::of_this_process()),
     }
 }
 

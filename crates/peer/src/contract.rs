@@ -38,7 +38,12 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// The bytes of received entries that wait for the log, for the store, or for the next commit of the database.
     fn waiting_entry_bytes(&self) -> usize;
 
-    /// Whether the index is nearly out of memory, and a compaction or an unapplied entry may still free some.
+    /// Whether more received entries wait for the log than the member has memory for.
+    fn is_log_full(&self) -> bool {
+        false
+    }
+
+    /// Whether the member is nearly out of memory, and a compaction or an unapplied entry may still free some.
     fn is_making_room(&self) -> bool {
         false
     }

@@ -26,6 +26,9 @@ pub const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// the response that opens a stream.
 pub const EXTENSIONS: HeaderName = HeaderName::from_static("x-kvorum-extensions");
 
+/// A header of the response that opens a stream: the responding member's [`PeerConfig::write_bytes_max`].
+pub const WRITE_BYTES: HeaderName = HeaderName::from_static("x-kvorum-write-bytes");
+
 /// A header of the response to `/members`: the name of the responding member's history, an id that changes with a
 /// restore or a forced new cluster.
 pub const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");

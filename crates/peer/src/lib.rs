@@ -124,6 +124,8 @@ pub struct PeerConfig {
     pub connections_max: usize,
     /// How long a caller of the peer port may take to send a request's headers.
     pub head_time: Duration,
+    /// The bytes of unapplied writes that this member has memory for from each peer, while it leads.
+    pub write_bytes_max: usize,
 }
 
 /// A handle to the running transport, which runs until [`Self::stop`]. Clones share the same transport.
@@ -395,6 +397,11 @@ impl PeerTransport {
     /// Such a peer expects a hash of every compaction.
     pub fn has_etcd_peer(&self) -> bool {
         self.shared.members.read().peers.values().any(|peer| peer.status.dialect() == Some(Dialect::Etcd))
+    }
+
+    /// The [`PeerConfig::write_bytes_max`] of a peer; `None` if it has named none, as etcd does not.
+    pub fn write_bytes_max(&self, member_id: MemberId) -> Option<usize> {
+        self.shared.members.read().peers.get(&member_id)?.status.write_bytes_max()
     }
 
     /// The peer whose release calls for the most caution; `None` without peers.

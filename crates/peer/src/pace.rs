@@ -4,7 +4,7 @@
 //! would pile up in memory, so a restarted member would need many times the memory of a running one. Instead, the
 //! follower reads no further appends while it has much to do. Heartbeats have another stream.
 //!
-//! Only entries that are already committed are delayed. And a stalled store delays them only briefly, because the
+//! The store delays only entries that are already committed, and a stalled store does so only briefly, because the
 //! leader may need this follower's log for a majority.
 
 use std::time::Duration;
@@ -49,10 +49,22 @@ impl CatchUpPace {
         }
     }
 
+    /// Delays any appends while the follower's log has more to write than its memory allows. That delays no commit,
+    /// because the follower could not have acknowledged them sooner.
+    pub(crate) async fn wait_for_log(is_log_full: impl Fn() -> bool) {
+        pause_while(is_log_full).await;
+    }
+
     /// Delays committed log entries while the follower's index has no memory for their keys.
     pub(crate) async fn wait_for_room(&self, is_making_room: impl Fn() -> bool) {
+        pause_while(|| self.bytes_max.is_some() && is_making_room()).await;
+    }
+}
+
+async fn pause_while(condition: impl Fn() -> bool) {
+    if condition() {
         let began = Instant::now();
-        while self.bytes_max.is_some() && is_making_room() && began.elapsed() < ROOM_PAUSE_MAX {
+        while condition() && began.elapsed() < ROOM_PAUSE_MAX {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -334,6 +334,8 @@ impl Remote {
                 let dialect = Dialect::of(&head.headers);
                 self.status.record_dialect(dialect);
                 self.status.record_release(PeerRelease::of(&head.headers));
+                let write_bytes = identity::text(&head.headers, &identity::WRITE_BYTES);
+                self.status.record_write_bytes_max(write_bytes.and_then(|bytes| bytes.parse().ok()));
                 return Ok((body, dialect, connection));
             }
             StatusCode::GONE => {
@@ -430,6 +432,7 @@ impl Remote {
             if kind == StreamKind::Append {
                 pace.admit(&messages, || self.shared.events.waiting_entry_bytes()).await;
                 pace.wait_for_room(|| self.shared.events.is_making_room()).await;
+                CatchUpPace::wait_for_log(|| self.shared.events.is_log_full()).await;
             }
 
             // Deliver the valid messages before reporting an error that followed them.

@@ -409,6 +409,7 @@ fn open_stream(
     };
     reply.headers_mut().insert(SERVER_VERSION, HeaderValue::from_static(ETCD_VERSION));
     reply.headers_mut().insert(EXTENSIONS, 1.into());
+    reply.headers_mut().insert(identity::WRITE_BYTES, shared.config.write_bytes_max.into());
     with_cluster_id(shared, reply)
 }
 

@@ -46,6 +46,7 @@ pub(crate) struct PeerStatus {
     /// Whether the peer announced Kvorum's protocol extensions in its most recent stream or posted message.
     dialect: Mutex<Option<Dialect>>,
     release: Mutex<PeerRelease>,
+    write_bytes_max: Mutex<Option<usize>>,
     pub metrics: Arc<PeerMetrics>,
 }
 
@@ -59,6 +60,7 @@ impl PeerStatus {
             other_cluster: Mutex::new(None),
             dialect: Mutex::new(None),
             release: Mutex::new(PeerRelease::Unknown),
+            write_bytes_max: Mutex::new(None),
             metrics: Arc::new(PeerMetrics::new(member_id)),
         }
     }
@@ -87,6 +89,14 @@ impl PeerStatus {
 
     pub fn record_release(&self, release: PeerRelease) {
         *self.release.lock() = release;
+    }
+
+    pub fn write_bytes_max(&self) -> Option<usize> {
+        *self.write_bytes_max.lock()
+    }
+
+    pub fn record_write_bytes_max(&self, bytes: Option<usize>) {
+        *self.write_bytes_max.lock() = bytes;
     }
 
     pub fn active_since(&self) -> Option<Instant> {

@@ -498,6 +498,11 @@ impl Core {
         self.outgoing.peers().is_some_and(|peers| peers.has_etcd_peer())
     }
 
+    /// The bytes of unapplied writes that the leader has memory for from this member, if it has said so.
+    pub fn leader_write_bytes_max(&self) -> Option<usize> {
+        self.outgoing.peers()?.write_bytes_max(self.leader()?)
+    }
+
     /// The peer whose release calls for the most caution; `None` without peers.
     pub fn oldest_peer(&self) -> Option<(PeerRelease, MemberId)> {
         self.outgoing.peers()?.oldest_peer()

@@ -80,6 +80,7 @@ fn update_budget(
 
     budget.record_store(measured.store);
     budget.update(plan, &measured);
+    budget.follow_leader(core.leader_write_bytes_max());
     core.quota_alarm.room_measured.notify_waiters();
     reader.set_value_budget(plan.values(measured.fixed_bytes()).min(core.config.store.value_budget_bytes));
 

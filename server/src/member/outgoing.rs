@@ -47,6 +47,9 @@ pub trait Peers: Send + Sync {
     /// The peer whose release calls for the most caution; `None` without peers.
     fn oldest_peer(&self) -> Option<(PeerRelease, MemberId)>;
 
+    /// The bytes of unapplied writes that a peer wants from this member while it leads, if it has said so.
+    fn write_bytes_max(&self, member_id: MemberId) -> Option<usize>;
+
     /// Metrics of the connections to each peer.
     fn metrics(&self) -> Vec<Arc<PeerMetrics>>;
 }

@@ -37,6 +37,7 @@ use kvorum_cluster::rollback;
 use kvorum_cluster::survey::{Report, Resumption, Standing};
 use kvorum_cluster::verdict::{self, Flags};
 use kvorum_cluster::versions::Versions;
+use kvorum_node::limits::APPEND_BYTES_INFLIGHT_MAX;
 use kvorum_peer::contract::HashRefusal;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_peer::{
@@ -396,6 +397,10 @@ impl Peers for PeerBridge {
         self.transport()?.oldest_peer()
     }
 
+    fn write_bytes_max(&self, member_id: MemberId) -> Option<usize> {
+        self.transport()?.write_bytes_max(member_id)
+    }
+
     fn metrics(&self) -> Vec<Arc<PeerMetrics>> {
         self.transport().map(|transport| transport.metrics()).unwrap_or_default()
     }
@@ -419,14 +424,21 @@ impl PeerEvents for PeerBridge {
         unsynced_bytes + core.shared.unapplied_bytes() + core.backend.backlog_bytes()
     }
 
+    fn is_log_full(&self) -> bool {
+        let Some(core) = self.core.upgrade() else { return false };
+        // A member with much memory is limited by what a leader sends ahead, and need not take raft's lock.
+        let bytes_max = 2 * core.budget.plan().write_stage();
+        bytes_max < APPEND_BYTES_INFLIGHT_MAX && core.raft().consensus().unpersisted_bytes() >= bytes_max
+    }
+
     fn is_making_room(&self) -> bool {
         let Some(core) = self.core.upgrade() else { return false };
 
         // The entries that wait may be all keys, which then are in memory twice. They may also hold the compaction.
         let unsynced_bytes = core.raft().consensus().unpersisted_bytes();
         let waiting_bytes = (unsynced_bytes + core.shared.unapplied_bytes()) as u64;
-        (waiting_bytes > 0 || core.backend.is_compacting())
-            && core.budget.index_bytes() + 2 * waiting_bytes >= core.budget.index_max()
+        let is_short = core.budget.index_bytes() + 2 * waiting_bytes >= core.budget.index_max();
+        (waiting_bytes > 0 || core.backend.is_compacting()) && (is_short || core.budget.is_exhausted())
     }
 
     fn receive_snapshot(&self, message: raftpb::Message, database: IncomingSnapshot) -> Answer<Result<(), String>> {

@@ -42,6 +42,19 @@ fn messages_arrive_complete_and_in_order_over_the_streams() {
 }
 
 #[test]
+fn a_stream_tells_how_many_writes_its_sender_can_hold() {
+    let one = Node::start(1);
+    let two = Node::start(2);
+    assert_eq!(one.transport.write_bytes_max(MemberId(2)), None);
+    connect(&one, &two);
+    one.wait_for_streams(2);
+    two.wait_for_streams(1);
+    two.transport.send(vec![heartbeat(2, 1, 7)]);
+    one.recorder.wait("a heartbeat", |notes| notes.messages.pop());
+    assert_eq!(one.transport.write_bytes_max(MemberId(2)), Some(1 << 20));
+}
+
+#[test]
 fn large_and_many_messages_pass_in_both_directions() {
     let one = Node::start(1);
     let two = Node::start(2);

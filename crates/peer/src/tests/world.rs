@@ -271,6 +271,7 @@ impl Node {
             dialer: Dialer::default(),
             connections_max: PEER_CONNECTIONS_MAX,
             head_time: Duration::from_secs(5),
+            write_bytes_max: 1 << 20,
         };
         let events: Arc<Recorder> = Arc::clone(&recorder);
         change(&mut config);
