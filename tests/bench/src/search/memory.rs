@@ -14,19 +14,21 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use kvorum_base::random::Random;
-use kvorum_testkit::client::key_range;
+use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::{Client, usage};
+use rustix::process::Signal;
+use tokio::sync::oneshot;
 use tonic::Status;
 
 use self::control_group::ControlGroup;
-use self::loads::{Keys, Load, pick};
+use self::loads::{Keys, Load, pick, unless_full};
 use crate::histogram::Histogram;
 use crate::load::runtime;
 
 const MIXES_PER_SEED: usize = 5;
 
-/// How often the quiet client reads, and the memory is measured.
+/// How often the quiet client calls, and the memory is measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs at least `mixes` random combinations of loads against `server`. Fails if the member mishandles one.
@@ -71,7 +73,17 @@ async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
     let mut found = 0;
     for mix in mixes {
         let placed = Vec::from_iter(mix.into_iter().map(|load| (load, random.below(limits.len() as u64) as usize)));
+        let paused = if random.chance(300) { idle_follower(&cluster, &placed).await } else { None };
+        if let Some(paused) = paused {
+            println!("  member {paused} is paused");
+            cluster.members[paused].signal(Signal::STOP);
+        }
         found += try_mix(&cluster, keys, &placed).await;
+        if let Some(paused) = paused {
+            cluster.members[paused].signal(Signal::CONT);
+            found += try_mix(&cluster, keys, &[(Load::CatchUp { member: paused }, placed[0].1)]).await;
+        }
+
         if let Some(ended) = cluster.members.iter_mut().position(|member| !member.is_running()) {
             println!("  FINDING: member {ended} has ended");
             return Ok(found + 1);
@@ -86,19 +98,28 @@ async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
     Ok(found + try_mix(&cluster, keys, &[(Load::Recover, 0)]).await)
 }
 
+/// A follower that none of these loads needs. A filling needs all members, because the smallest must stop it.
+async fn idle_follower(cluster: &Cluster, mix: &[(Load, usize)]) -> Option<usize> {
+    let leader = cluster.agreed_leader().await.ok()?;
+    let is_needed = |member| mix.iter().any(|(load, at)| *at == member || matches!(load, Load::Fill { .. }));
+    (0..cluster.size()).find(|member| *member != leader && !is_needed(*member))
+}
+
 /// Runs loads, each at its member, beside a quiet client. Returns the number of findings.
 async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize {
     let began = Instant::now();
     let urls = cluster.urls();
     let is_over = Arc::new(AtomicBool::new(false));
+    let (is_connected, connected) = oneshot::channel();
     let loads = async {
+        connected.await.ok();
         let results = join_all(mix.iter().map(|(load, member)| load.run(&urls, *member, keys))).await;
         is_over.store(true, Ordering::Relaxed);
         results
     };
 
     // The quiet client has its own thread, so that the load generators do not add to its latency.
-    let quiet = read_quietly(urls[mix[0].1].clone(), Arc::clone(&is_over));
+    let quiet = call_quietly(urls[mix[0].1].clone(), is_connected, Arc::clone(&is_over));
     let quiet = tokio::task::spawn_blocking(|| runtime().map_err(Status::internal)?.block_on(quiet));
 
     let mut peaks = vec![0; urls.len()];
@@ -113,7 +134,9 @@ async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize 
 
     let (results, quiet, ()) = tokio::join!(loads, quiet, measuring);
     println!("  {mix:?}: {:.0?}, up to {peaks:?} MiB", began.elapsed());
-    let quiet = quiet.expect("no panic").map(|p99| println!("    p99 of the quiet client: {p99:.0?}"));
+    let quiet = quiet.expect("no panic").map(|[read, write]| {
+        println!("    p99 of the quiet client: {read:.0?} to read, {write:.0?} to write");
+    });
 
     let names = mix.iter().map(|(load, _)| format!("{load:?}")).chain(["the quiet client".to_owned()]);
     let failures =
@@ -121,16 +144,29 @@ async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize 
     failures.inspect(|(name, status)| println!("  FINDING: {name} got {:?}", status.message())).count()
 }
 
-/// Reads one key every [`SAMPLE_INTERVAL`] until `is_over` is set. Returns the p99 latency of those reads.
-async fn read_quietly(url: String, is_over: Arc<AtomicBool>) -> Result<Duration, Status> {
+/// Connects, and then reads and writes a key every [`SAMPLE_INTERVAL`] until `is_over` is set. Returns the p99 latencies
+/// of the reads and the writes.
+async fn call_quietly(
+    url: String,
+    is_connected: oneshot::Sender<()>,
+    is_over: Arc<AtomicBool>,
+) -> Result<[Duration; 2], Status> {
     let client = Client::new(&url);
-    let mut latencies = Histogram::default();
+    client.kv().range(key_range("quiet")).await?;
+    is_connected.send(()).ok();
+
+    let [mut reads, mut writes] = [Histogram::default(), Histogram::default()];
     loop {
         let began = Instant::now();
         client.kv().range(key_range("quiet")).await?;
-        latencies.record(began.elapsed());
+        reads.record(began.elapsed());
+
+        let began = Instant::now();
+        client.try_put(put("quiet/written", "1")).await.map(drop).or_else(unless_full)?;
+        writes.record(began.elapsed());
+
         if is_over.load(Ordering::Relaxed) {
-            return Ok(latencies.percentile(0.99).expect("a read was recorded"));
+            return Ok([reads, writes].map(|latencies| latencies.percentile(0.99).expect("a call was recorded")));
         }
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }

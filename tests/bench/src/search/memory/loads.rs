@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_base::random::{Random, mix};
@@ -55,7 +55,8 @@ pub enum Load {
     StalledWatches {
         connections: usize,
     },
-    /// Watches that are never canceled, with more keys than a small member can hold. They may be refused.
+    /// Watches that are never canceled, with more keys than a small member can hold. They may be refused, and their
+    /// connections closed.
     LeakedWatches {
         connections: usize,
     },
@@ -65,6 +66,10 @@ pub enum Load {
     },
     DeleteAll {
         watchers: usize,
+    },
+    /// Waits until a member that was paused answers reads.
+    CatchUp {
+        member: usize,
     },
     /// Compacts, and waits until the cluster accepts writes again.
     Recover,
@@ -104,7 +109,10 @@ impl Load {
                 read(connect(url, connections, is_stalled), connections, page, is_stalled).await
             }
             Self::StalledWatches { connections } => watch_without_reading(url, connections, 1).await,
-            Self::LeakedWatches { connections } => leak_watches(url, connections).await,
+            Self::LeakedWatches { connections } => {
+                leak_watches(url, connections).await;
+                Ok(())
+            }
             Self::Grants { connections } => {
                 let clients = Vec::from_iter((0..connections).map(|_| Client::new(url)));
                 let grant = async |one: &Client| one.lease().lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 0 }).await;
@@ -115,10 +123,19 @@ impl Load {
                 let deleted = client.kv().delete_range(all).await?.into_inner();
                 watch_without_reading(url, watchers, deleted.header.unwrap_or_default().revision).await
             }
+            Self::CatchUp { member } => {
+                let read = async || Client::new(&urls[member]).kv().range(key_range("quiet")).await;
+                wait::try_until("it has caught up", wait::LONG, read).await.map(drop).map_err(Status::unknown)
+            }
             Self::Recover => return recover(&client).await,
         };
-        result.or_else(|status| if status.message() == EtcdError::NoSpace.text() { Ok(()) } else { Err(status) })
+        result.or_else(unless_full)
     }
+}
+
+/// Passes on every error except that of a full store.
+pub fn unless_full(status: Status) -> Result<(), Status> {
+    if status.message() == EtcdError::NoSpace.text() { Ok(()) } else { Err(status) }
 }
 
 pub fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
@@ -181,7 +198,7 @@ async fn watch_without_reading(url: &str, connections: usize, start_revision: i6
     Ok(())
 }
 
-async fn leak_watches(url: &str, connections: usize) -> Result<(), Status> {
+async fn leak_watches(url: &str, connections: usize) {
     let request = creation(pb::WatchCreateRequest { key: vec![b'w'; 2_000].into(), ..Default::default() });
     let watches = 120_000 / connections;
     let leak = async |channel| {
@@ -192,9 +209,13 @@ async fn leak_watches(url: &str, connections: usize) -> Result<(), Status> {
         }
         Ok::<_, Status>(responses)
     };
-    let _leaked = try_join_all(connect(url, connections, false).into_iter().map(leak)).await?;
+    let leaked = join_all(connect(url, connections, false).into_iter().map(leak)).await;
     tokio::time::sleep(STALL_TIME).await;
-    Ok(())
+
+    let closed = leaked.iter().filter(|stream| stream.is_err()).count();
+    if closed > 0 {
+        println!("    {closed} connections with leaked watches were closed");
+    }
 }
 
 fn creation(create: pb::WatchCreateRequest) -> pb::WatchRequest {
