@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_watch::{WatchConfig, WatchHub};
 use tokio::sync::Semaphore;
@@ -40,7 +40,7 @@ pub fn start(
     let flush = Rc::new(FlushSignal::default());
     let proposals = Proposals::new(Arc::clone(core), worker, Rc::clone(&flush));
     let reads = Reads::new(Arc::clone(core), worker, Rc::clone(&flush));
-    let kv = Rc::new(Kv { context: Rc::clone(&context), proposals, reads });
+    let kv = Rc::new(Kv { context: Rc::clone(&context), proposals, reads, last_applied: Instant::now().into() });
 
     hub.tasks().into_iter().for_each(|task| spawn(core, task));
     spawn(core, flush_batches(flush, Rc::clone(&kv)));
@@ -81,6 +81,9 @@ async fn flush_batches(signal: Rc<FlushSignal>, kv: Rc<Kv>) {
 async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
     loop {
         let mail = poll_fn(|context| mailbox.poll_take(context)).await;
+        if mail.replies.iter().any(|reply| reply.outcome.is_ok()) {
+            kv.last_applied.set(Instant::now());
+        }
         for Reply { slot, outcome, entry_index } in mail.replies {
             kv.answer_write(kv.proposals.take(slot), outcome, entry_index);
         }

@@ -7,6 +7,7 @@ pub mod range_reply;
 mod store_reply;
 mod txn_size;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,8 @@ pub struct Kv {
     pub context: Rc<CallContext>,
     pub proposals: Proposals<PendingWrite>,
     pub reads: Reads<PendingRead>,
+    /// When a write of this thread was last applied.
+    pub last_applied: Cell<Instant>,
 }
 
 /// A call that waits for its log entry to be applied.
@@ -119,7 +122,10 @@ impl Kv {
         mut respond: Responder,
     ) {
         let CallContext { core, replies, .. } = &*self.context;
-        match wait_for_room(core, cost).await {
+        let began = Instant::now();
+        let room = wait_for_room(core, cost).await;
+        respond.add_to_record(|record| add_wait(&mut record.waited.database, began.elapsed()));
+        match room {
             Err(error) => replies.fail(call.method, respond, error),
             Ok(()) if respond.is_abandoned() => replies.fail(call.method, respond, Status::canceled()),
             Ok(()) => self.begin(method, call, message, respond),
@@ -238,9 +244,9 @@ impl Kv {
         }
         let requester = core.audit.as_ref().and_then(|_| respond.requester());
         respond.add_to_record(|record| record.measured_as = Some(RequestType::Kind(kind)));
-        // A call that has not waited for its login began a moment ago, which saves reading the clock.
-        let now =
-            respond.record().filter(|record| record.waited.login == 0).map_or_else(Instant::now, |record| record.began);
+        // A call that has waited for no login or compaction began a moment ago, which saves reading the clock.
+        let fresh = respond.record().filter(|record| record.waited.login == 0 && record.waited.database == 0);
+        let now = fresh.map_or_else(Instant::now, |record| record.began);
         let deadline = write_deadline(core, now, call.deadline);
         let write = PendingWrite { respond, deadline, method, is_physical, _grant: None };
 
@@ -255,10 +261,10 @@ impl Kv {
 
     /// Calls `propose` when the log has room for a write of this weight.
     ///
-    /// The member's timeout is for a cluster that does not work, not for a long queue. So it begins anew for a write
-    /// that waits while others are applied. The caller's own deadline always holds.
+    /// The member's timeout is for a cluster that does not work, not for a long queue. So while a write waits, its
+    /// timeout counts from the last write that was applied. The caller's own deadline always holds.
     fn in_turn(
-        &self,
+        self: &Rc<Self>,
         weight: usize,
         mut write: PendingWrite,
         call_deadline: Option<Instant>,
@@ -269,23 +275,19 @@ impl Kv {
             awaited => awaited,
         };
 
-        let context = Rc::clone(&self.context);
-        let mut applied = context.core.reader.applied_index();
+        let this = Rc::clone(self);
         tokio::task::spawn_local(async move {
-            let CallContext { core, replies, .. } = &*context;
+            let CallContext { core, replies, .. } = &*this.context;
             loop {
                 let turn = tokio::time::timeout_at(write.deadline.into(), &mut grant);
                 let Some(turn) = write.respond.unless_canceled(turn).await else {
                     return replies.fail(write.method, write.respond, Status::canceled());
                 };
 
-                let now = Instant::now();
-                if std::mem::replace(&mut applied, core.reader.applied_index()) < applied {
-                    write.deadline = write_deadline(core, now, call_deadline);
-                }
+                write.deadline = write_deadline(core, this.last_applied.get(), call_deadline).max(write.deadline);
                 match turn {
                     Ok(grant) => return propose(PendingWrite { _grant: Some(grant), ..write }),
-                    Err(_) if write.deadline > now => {}
+                    Err(_) if write.deadline > Instant::now() => {}
                     Err(_) => return replies.fail(write.method, write.respond, EtcdError::Timeout),
                 }
             }
@@ -319,9 +321,9 @@ impl Kv {
     }
 }
 
-/// When a write fails whose time begins `now`.
-fn write_deadline(core: &Core, now: Instant, call_deadline: Option<Instant>) -> Instant {
-    let server_deadline = now + core.config.request_timeout;
+/// When a write fails, if the member's timeout counts from `since`.
+fn write_deadline(core: &Core, since: Instant, call_deadline: Option<Instant>) -> Instant {
+    let server_deadline = since + core.config.request_timeout;
     call_deadline.map_or(server_deadline, |deadline| deadline.min(server_deadline))
 }
 
