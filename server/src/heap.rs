@@ -2,7 +2,7 @@
 //!
 //! mimalloc gives each thread pages of its own, of up to 4 MiB, and only that thread can release one that has become
 //! empty. A member's threads keep some tens of megabytes in this way. So when memory is to be returned, each thread
-//! releases its empty pages at its next larger allocation.
+//! releases its empty pages when it next calls `alloc` for a larger block. An idle thread keeps them.
 
 #![allow(unsafe_code)]
 

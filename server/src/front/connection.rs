@@ -30,7 +30,7 @@ use crate::front::http::{http1, http2};
 use crate::front::services::watch::WatchStreams;
 use crate::front::transport::{
     Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns, MessageReader, Payload,
-    Port, PortContent, Responder, Status, deadline_reached, gather,
+    Port, PortContent, ReadPause, Responder, Status, deadline_reached, gather,
 };
 use crate::front::turning_away::{self, is_diagnosis};
 use crate::limits::{
@@ -178,6 +178,7 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let (bodies, inflating, watches, has_snapshot) = Default::default();
     let mut connection_context = ConnectionContext { http, bodies, inflating, watches, outlasts_outage, has_snapshot };
     let mut window = CONNECTION_WINDOW_BYTES;
+    let mut read_pause = ReadPause::default();
     let end = poll_fn(|context| {
         if !stopping && shutdown.as_mut().poll(context).is_ready() {
             stopping = true;
@@ -197,6 +198,7 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
         if keepalive.poll_unresponsive(context, || flusher.last_read()).is_ready() {
             return Poll::Ready(CloseReason::Closed);
         }
+        std::task::ready!(read_pause.poll(&connection_context.http.account, context));
         // Requests that wait for memory must not take the window of those that have it.
         let wanted = CONNECTION_WINDOW_BYTES + connection_context.http.account.paused_window(context).min(1 << 30);
         if std::mem::replace(&mut window, wanted) != wanted {

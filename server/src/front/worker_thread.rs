@@ -129,8 +129,8 @@ fn warn_of_eviction(client: Option<SocketAddr>, held_bytes: usize) {
             client = client.map(tracing::field::display),
             held_bytes,
             repeated,
-            "closed the connection that held most, because the member was about to run out of memory; give the \
-             member more memory"
+            "closed a client connection, because the member was about to run out of memory; give it more memory, or \
+             use fewer clients"
         );
     });
 }

@@ -12,7 +12,7 @@ use super::defragmentation::Defragmentation;
 use super::outlook::MEASURING_INTERVAL;
 use super::reclaim;
 use crate::allocator;
-use crate::memory::{Measurement, Stranded, danger};
+use crate::memory::{Budget, Measurement, Stranded, danger};
 
 /// The memory is measured again before a process that grows at this rate could be in danger, within these intervals.
 const GROWTH_BYTES_PER_MILLISECOND: u64 = 2 << 20;
@@ -82,7 +82,7 @@ fn update_budget(
     budget.update(plan, &measured);
     budget.follow_leader(core.leader_write_bytes_max());
     core.quota_alarm.room_measured.notify_waiters();
-    reader.set_value_budget(plan.values(measured.fixed_bytes()).min(core.config.store.value_budget_bytes));
+    reader.set_value_budget(Budget::value_bytes_max(plan, &measured).min(core.config.store.value_budget_bytes));
 
     if stranded_bytes > plan.calls_min() && core.is_index_full() {
         warnings.report(|repeated| {

@@ -24,7 +24,8 @@ use tokio::sync::{Notify, oneshot};
 use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, ThreadReport, call_bytes};
 use super::ledger::{Counts, Ledger};
 use crate::limits::{
-    LARGE_MESSAGE_BYTES_MIN, MODEST_HOLDING_BYTES_MAX, SMALL_HOLDING_BYTES, STALL_TIME_MAX, WAITING_CALL_BYTES,
+    CONNECTION_BYTES, CONNECTIONS_MIN, LARGE_MESSAGE_BYTES_MIN, MODEST_HOLDING_BYTES_MAX, SMALL_HOLDING_BYTES,
+    STALL_TIME_MAX, WAITING_CALL_BYTES,
 };
 
 /// The accounts of one connection thread, and their calls that wait for a grant.
@@ -111,24 +112,30 @@ impl Accounts {
         self.ledger.budget.overrun.notified().await;
     }
 
-    /// Closes the connections that hold most, until the process will be below its ceiling again. Each thread keeps a
-    /// small share, so clients that hold little do not pay for another thread's, nor for a program around the member.
+    /// Closes the connections that hold most, until this thread has freed its part of what is above the ceiling.
     pub fn evict(&self) {
         let budget = &self.ledger.budget;
         let mut holders = self.clients();
-        holders.retain(|account| account.evictable_bytes() >= LARGE_MESSAGE_BYTES_MIN);
         holders.sort_by_key(|holder| Reverse(holder.evictable_bytes()));
 
-        let held: usize = holders.iter().map(|holder| holder.evictable_bytes()).sum();
-        let kept = budget.plan().calls_min() as usize / 2 / budget.reports.len();
-        let mut excess = budget.excess_bytes().min(held.saturating_sub(kept));
+        let connection_bytes = self.further_connection_bytes();
+        let held = holders.iter().map(|holder| holder.evictable_bytes()).sum::<usize>() + connection_bytes;
+        let part = budget.excess_bytes() / budget.reports.len();
+        let mut excess = part.min(held.saturating_sub(budget.unevicted_bytes()));
         for holder in holders {
             if excess == 0 {
                 break;
             }
-            excess = excess.saturating_sub(holder.evictable_bytes());
+            excess = excess.saturating_sub(holder.evictable_bytes() + connection_bytes.min(CONNECTION_BYTES as usize));
             holder.eviction.notify_one();
         }
+    }
+
+    /// The memory of this thread's connections beyond those that are always accepted. They were accepted while they
+    /// were idle, but a connection's buffers grow with its first large request, and stay that large.
+    fn further_connection_bytes(&self) -> usize {
+        let always_accepted = CONNECTIONS_MIN as usize / self.ledger.budget.reports.len();
+        self.open.borrow().len().saturating_sub(always_accepted) * CONNECTION_BYTES as usize
     }
 
     fn clients(&self) -> Vec<Rc<Account>> {
@@ -240,6 +247,13 @@ impl Account {
         self.is_at_cap() || is_too_much(self.bytes(), || self.budget().free_for_calls())
     }
 
+    /// Whether the process is about to run out of memory, and the clients of this thread have a part in that.
+    #[inline]
+    pub fn must_pause(&self) -> bool {
+        let budget = self.budget();
+        budget.is_in_danger() && self.all.bytes() + self.all.further_connection_bytes() > budget.unevicted_bytes()
+    }
+
     /// Whether the connection may open another stream, or create another watcher.
     pub fn has_room_for_streams(&self) -> bool {
         !is_too_much(self.held.get()[Purpose::Stream as usize], || self.budget().free_for_streams())
@@ -318,7 +332,7 @@ impl Account {
         self.bytes() + self.unread_event_bytes.get()
     }
 
-    /// What closing the connection would free. Work that the member has begun ends by itself, and no sooner.
+    /// The most that closing the connection would free. Work that the member has begun ends by itself, and no sooner.
     fn evictable_bytes(&self) -> usize {
         let [call, transfer, _served, _log, stream] = self.held.get();
         call + transfer + stream + self.unread_event_bytes.get()

@@ -5,11 +5,11 @@
 //! ```
 //!
 //! But no count is exact: the allocator rounds up and leaves gaps, and libraries have buffers of their own. So one rule
-//! comes before the plan: **clients may take more only while the measured process is below its ceiling**.
+//! comes before the plan: **beyond a small floor, a share grows only while the measured process is below its ceiling**.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use kvorum_config::memory::MemoryPlan;
 use kvorum_store::Resident;
@@ -89,7 +89,7 @@ pub struct Measurement {
     pub stream_bytes: u64,
     /// What keys and calls must do without: the archive's buffer, and stranded memory.
     pub withheld_bytes: u64,
-    /// The memory of the process according to the system.
+    /// The memory of the process according to the system; 0 if that is unknown.
     pub anonymous_bytes: u64,
 }
 
@@ -127,6 +127,7 @@ pub struct Budget {
     streams_max: AtomicUsize,
     /// By how much the process is above its ceiling.
     excess_bytes: AtomicUsize,
+    is_in_danger: AtomicBool,
     leader_log_room: AtomicUsize,
     pub(super) held: [AtomicUsize; 5],
     /// Signals that a waiting call may fit now.
@@ -152,9 +153,9 @@ impl Budget {
         self.limit.store(plan.limit, Relaxed);
         self.withheld_bytes.store(withheld_bytes, Relaxed);
 
-        // The counted bytes stand in for the measurement on systems that give none.
+        // A count is a poor substitute for the measurement, because each connection counts a value that they share.
         let counted = store.index_bytes + store.value_bytes + stream_bytes + call_bytes;
-        let used = measured.anonymous_bytes.max(counted);
+        let used = if measured.anonymous_bytes > 0 { measured.anonymous_bytes } else { counted };
         self.excess_bytes.store(used.saturating_sub(ceiling(plan)) as usize, Relaxed);
 
         // Every share has a floor, because a member must serve even if something else fills its memory.
@@ -170,17 +171,26 @@ impl Budget {
         let further_connections = lasting_ceiling.saturating_sub(used) / CONNECTION_BYTES;
         self.connections_max.store((connections + further_connections).max(CONNECTIONS_MIN), Relaxed);
 
-        // Idle connections need less than planned, so they lower the index's limit only as far as they are measured.
-        let unexplained = used.saturating_sub(counted + withheld_bytes + plan.reserve() / 2);
-        let client_bytes = stream_bytes + unexplained.min(connections * CONNECTION_BYTES);
-        let planned = plan.index_max().min(plan.shared().saturating_sub(client_bytes)).saturating_sub(withheld_bytes);
+        let planned = plan.index_max().min(plan.shared().saturating_sub(stream_bytes)).saturating_sub(withheld_bytes);
         let at_ceiling = share(store.index_bytes + store.value_bytes + call_bytes, ceiling(plan));
         self.index_max.store(planned.clamp(plan.calls_min(), at_ceiling), Relaxed);
 
         self.changed.notify_waiters();
-        if used > danger(plan) {
+        // Cached values give way before any connection is closed.
+        let is_in_danger = measured.anonymous_bytes.saturating_sub(store.value_bytes) > danger(plan);
+        self.is_in_danger.store(is_in_danger, Relaxed);
+        if is_in_danger {
             self.overrun.notify_waiters();
         }
+    }
+
+    /// What the cached values may take: what the plan leaves them, but nothing that is above the ceiling.
+    pub fn value_bytes_max(plan: MemoryPlan, measured: &Measurement) -> u64 {
+        let beside_values = measured.anonymous_bytes.saturating_sub(measured.store.value_bytes);
+        let at_ceiling = ceiling(plan).saturating_sub(beside_values);
+        // As in the plan, the result changes in steps, because each reduction walks the index.
+        let step = (plan.limit / 64).max(1);
+        plan.values(measured.fixed_bytes()).min(at_ceiling - at_ceiling % step)
     }
 
     /// The writes of its clients that a member with this memory lets into the log at a time.
@@ -243,6 +253,17 @@ impl Budget {
         self.excess_bytes.load(Relaxed)
     }
 
+    #[inline]
+    pub(super) fn is_in_danger(&self) -> bool {
+        self.is_in_danger.load(Relaxed)
+    }
+
+    /// What the connections of each thread may keep even while the process is in danger. So they do not pay for those
+    /// of another thread, nor for the memory of a program that embeds the member.
+    pub(super) fn unevicted_bytes(&self) -> usize {
+        self.plan().calls_min() as usize / 2 / self.reports.len()
+    }
+
     /// Whether the process is above its ceiling.
     pub fn is_exhausted(&self) -> bool {
         self.excess_bytes() > 0
@@ -292,9 +313,12 @@ impl Budget {
         (capacity.saturating_sub(taken) / 2).max(capacity / 16)
     }
 
-    /// How much more memory may be granted out of turn. Such grants may exceed the room by half.
+    /// How much more memory may be granted out of turn. Such grants may exceed the room by half, or by more if the
+    /// room is so small that a few large values overfill it.
     pub(super) fn headroom(&self) -> usize {
-        (self.room(Pool::Memory) / 2 * 3).saturating_sub(self.granted(Pool::Memory))
+        let room = self.room(Pool::Memory);
+        let beyond = (room / 2).max(self.plan().calls_min() as usize / 4);
+        (room + beyond).saturating_sub(self.granted(Pool::Memory))
     }
 
     /// What a connection may hold out of turn, so that it does not wait for slow clients of large values. A flood of

@@ -197,7 +197,7 @@ fn the_index_gets_what_connections_and_the_allocator_leave() {
     let budget = budget();
     let cases = [
         ("an ordinary load", 100, 300, 180, 144),
-        ("idle connections, which take less than planned", 20, 5_000, 168, 60),
+        ("as many idle connections as are accepted", 107, 2_500, 208, 131),
         ("gaps in the allocator's pages", 130, 1, 230, 132),
         ("a program around the member", 1, 1, 250, 16),
     ];
@@ -227,7 +227,7 @@ fn those_who_hold_most_are_evicted_only_in_danger_and_only_until_the_process_fit
     let modest = hold(Purpose::Transfer, 3);
 
     for (anonymous_mib, expected) in
-        [(240, [0, 0, 0, 0]), (241, [0, 1, 0, 0]), (248, [0, 1, 0, 1]), (999, [0, 1, 1, 1])]
+        [(240, [0, 0, 0, 0]), (241, [0, 1, 0, 0]), (252, [0, 1, 0, 1]), (999, [0, 1, 1, 1])]
     {
         let mut overrun = Box::pin(accounts.until_overrun());
         assert!((&mut overrun).now_or_never().is_none());
@@ -240,6 +240,58 @@ fn those_who_hold_most_are_evicted_only_in_danger_and_only_until_the_process_fit
         assert_eq!(held.each_ref().map(|charge| u8::from(is_evicted(charge))), expected, "{anonymous_mib} MiB");
         assert!(!is_evicted(&modest));
     }
+}
+
+#[test]
+fn many_small_holders_are_evicted_too_but_not_for_bytes_that_they_share() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let hold = |bytes| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Transfer, bytes);
+    let (idle, held) = (hold(10_000), Vec::from_iter((0..5_000).map(|_| hold(60_000))));
+    let budget = idle.account().budget();
+
+    measure(budget, 0, 5_001, 90);
+    assert!(!budget.is_exhausted());
+
+    measure(budget, 0, 5_001, 244);
+    accounts.evict();
+    let is_evicted = |charge: &&Charge| charge.account().until_evicted().now_or_never().is_some();
+    assert_eq!((held.iter().filter(is_evicted).count(), is_evicted(&&idle)), (58, false));
+}
+
+#[test]
+fn idle_connections_are_evicted_only_if_there_are_very_many() {
+    for (connections, evicted) in [(300, 0), (3_000, 128)] {
+        let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+        let idle = Vec::from_iter((0..connections).map(|_| accounts.open("10.0.0.1:1".parse().ok())));
+        measure(idle[0].budget(), 0, connections, 244);
+        accounts.evict();
+        assert_eq!(idle.iter().filter_map(|account| account.until_evicted().now_or_never()).count(), evicted);
+        assert_eq!(idle[0].must_pause(), evicted > 0);
+    }
+}
+
+#[test]
+fn cached_values_give_way_first() {
+    let (budget, plan) = (budget(), MemoryPlan { limit: 512 << 20 });
+    let store = Resident { value_bytes: 64 << 20, ..Resident::default() };
+    for (anonymous_mib, values_mib, is_overrun) in [(100, 320, false), (500, 40, false), (560, 0, true)] {
+        let measured = Measurement { store, anonymous_bytes: anonymous_mib << 20, ..Measurement::default() };
+        let overrun = budget.overrun.notified();
+        budget.update(plan, &measured);
+        assert_eq!(Budget::value_bytes_max(plan, &measured) >> 20, values_mib);
+        assert_eq!(overrun.now_or_never().is_some(), is_overrun);
+    }
+}
+
+#[test]
+fn a_modest_read_passes_large_ones_beside_a_full_index() {
+    run(async |[accounts, _]| {
+        let large = [(); 2].map(|()| accounts.open(None).charge(Purpose::Transfer, MIB));
+        let _waiting = accounts.open(None).charge(Purpose::Call, 20 * MIB);
+        measure(large[0].account().budget(), 144, 300, 220);
+        assert!(!accounts.open(None).has_room(Pool::Memory, MIB));
+        assert!(accounts.open(None).has_room(Pool::Memory, 60_000));
+    });
 }
 
 #[test]
