@@ -17,7 +17,7 @@ use kvorum_base::random::Random;
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::{Client, usage};
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -33,6 +33,10 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs at least `mixes` random combinations of loads against `server`. Fails if the member mishandles one.
 pub fn run(server: &Path, first_seed: u64, mixes: usize) -> Result<(), String> {
+    // The fleet needs more descriptors than a process has by default.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(|error| error.to_string())?;
+
     let seeds = mixes.div_ceil(MIXES_PER_SEED);
     let mut found = 0;
     for seed in (first_seed..).take(seeds) {
@@ -144,8 +148,8 @@ async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize 
     failures.inspect(|(name, status)| println!("  FINDING: {name} got {:?}", status.message())).count()
 }
 
-/// Connects, and then reads and writes a key every [`SAMPLE_INTERVAL`] until `is_over` is set. Returns the p99 latencies
-/// of the reads and the writes.
+/// Connects, and then reads and writes a key every [`SAMPLE_INTERVAL`] until `is_over` is set. Returns the p99
+/// latencies of the reads and the writes.
 async fn call_quietly(
     url: String,
     is_connected: oneshot::Sender<()>,

@@ -5,15 +5,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::client::{key_range, put, watch_all, whole_range};
 use kvorum_testkit::process::{Cluster, Member, Program};
+use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use kvorum_testkit::wait::{until, until_value};
 use kvorum_testkit::{Client, command, http, tools, usage};
+use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::containers::with_mounts;
@@ -193,6 +195,84 @@ async fn a_burst_of_more_writes_than_fit_into_memory_is_served() {
         }
     }
     peak.check();
+}
+
+#[tokio::test]
+async fn a_queue_of_writes_times_out_only_if_it_does_not_move() {
+    let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
+    let Some(mut member) = limited(Member::prepare(&tools::server_under_test(), &[])) else { return };
+    member.set_disk(&disk);
+    member.restart().expect("the member starts");
+    let client = member.client();
+    let burst = || join_all((0..450).map(|_| client.try_put(put("large", vec![b'v'; 60_000]))));
+
+    // The log takes 2 MiB at a time, so the last put waits for longer than the member's timeout of 7 s.
+    disk.set_sync_time(SyncTime::Fixed(Duration::from_millis(600)));
+    for result in burst().await {
+        result.expect("every put gets its turn");
+    }
+
+    disk.stall("wal");
+    for result in burst().await {
+        // A put whose turn comes too late is known not to be executed, and gets the other error.
+        let status = result.expect_err("the disk has stalled");
+        assert!(status.message() == EtcdError::Timeout.text() || status.code() == Code::DeadlineExceeded, "{status}");
+    }
+}
+
+#[tokio::test]
+async fn a_small_follower_takes_no_more_entries_than_its_stalled_log_can_hold() {
+    let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
+    let program = Program::new("m", &tools::server_under_test());
+    let mut cluster = Cluster::prepare_all(&[&program; 3], vec!["--election-timeout=5000".to_owned()]);
+    let Some(mut small) = limited(cluster.members.remove(2)) else { return };
+    small.set_disk(&disk);
+    cluster.members.push(small);
+    cluster.start_together().expect("the members start");
+    cluster.members[0].id = cluster.client(0).status().await.header.expect("a header").member_id;
+    cluster.move_leader(0).await;
+    let received = || {
+        let page = http::read_body(&mut http::try_begin(cluster.members[2].url(), "GET", "/metrics", "").unwrap().1);
+        let counters = page.lines().filter(|line| line.starts_with("etcd_network_peer_received_bytes_total{"));
+        counters.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as usize).sum::<usize>()
+    };
+
+    // Each second, the follower lets one more entry pass.
+    disk.stall("wal");
+    let began = Instant::now();
+    for _ in 0..30 {
+        cluster.client(0).put("large", vec![b'v'; MEGABYTE]).await;
+    }
+    let entries = received() / MEGABYTE;
+    assert!(entries <= 7 + began.elapsed().as_secs() as usize, "{entries} entries in {:?}", began.elapsed());
+
+    disk.resume();
+    cluster.agree().await;
+}
+
+#[tokio::test]
+async fn the_client_that_holds_most_is_closed_when_the_limit_falls() {
+    let Some((member, _)) = start() else { return };
+    set_limit(&member, 4 * LIMIT_MIB);
+    let limit = || http::metric(member.url(), "kvorum_memory_limit_bytes");
+    until_value("the limit has risen", limit, |bytes| *bytes == Some(((4 * LIMIT_MIB) << 20) as f64)).await;
+
+    let mut quiet = member.client().watch(watch_all()).await;
+    let create = pb::WatchCreateRequest { key: vec![b'k'; 20_000].into(), ..Default::default() };
+    let requests = tokio_stream::iter(std::iter::repeat_n(creation(create), 7_000));
+    let mut leak =
+        pb::watch_client::WatchClient::new(connect(&member)).watch(requests).await.expect("a stream").into_inner();
+    for _ in 0..7_000 {
+        assert!(!leak.message().await.expect("no error").expect("no end").canceled);
+    }
+
+    set_limit(&member, LIMIT_MIB);
+    member.until_logged("closed a client connection, because the member was about to run out of memory").await;
+    leak.message().await.expect_err("the connection is closed");
+    let used = || usage::memory(member.process_id()).expect("the member runs").anonymous_bytes >> 20;
+    until_value("the member fits again", used, |mebibytes| *mebibytes < LIMIT_MIB / 2).await;
+    until_writable(&member.client()).await;
+    assert_eq!(quiet.next().await.events.len(), 1);
 }
 
 #[tokio::test]
@@ -440,6 +520,22 @@ async fn with_auto_reclaim_three_members_take_a_hundred_times_their_quota() {
     fill(&cluster.client(0)).await;
     delete_all(&cluster.client(0)).await;
     until_writable(&cluster.client(0)).await;
+}
+
+#[tokio::test]
+async fn a_write_does_not_time_out_because_it_has_waited_for_a_compaction() {
+    // A hurried compaction then removes one revision a second, and outlasts the member's timeout of 7 s.
+    let slow = ["--compaction-batch-limit=8", "--compaction-sleep-interval=128s"];
+    let flags = [&slow[..], &[FLAGS[0], "--auto-reclaim", "--quota-backend-bytes=1000000"]].concat();
+    let member = Member::start(&tools::server_under_test(), &flags).expect("it starts");
+    for _ in 0..300 {
+        let began = Instant::now();
+        member.client().put("a", vec![b'v'; 25_000]).await;
+        if began.elapsed() >= Duration::from_secs(7) {
+            return;
+        }
+    }
+    panic!("no put had to wait for long");
 }
 
 #[tokio::test]

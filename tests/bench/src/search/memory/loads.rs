@@ -40,6 +40,9 @@ pub enum Load {
         calls: usize,
         bytes: usize,
     },
+    /// Thousands of connected clients put one value each at the same time. Each is small enough to be sent unasked.
+    /// They may be refused, and their connections closed.
+    Fleet,
     /// Reads of one value of a megabyte.
     Reads {
         connections: usize,
@@ -80,6 +83,7 @@ impl Load {
         let connections = pick(random, &[1, 10, 300]);
         let is_stalled = random.chance(500);
         match random.below(7) {
+            0 if connections == 300 && is_stalled => Self::Fleet,
             0 | 1 => Self::Puts { connections, calls: 300, bytes: pick(random, &[5_000, 60_000, 300_000, 1_000_000]) },
             2 => Self::Reads { connections, calls: 300, is_stalled },
             3 => Self::Lists { connections: connections.min(100), is_stalled },
@@ -99,6 +103,10 @@ impl Load {
                 let clients = Vec::from_iter((0..connections).map(|_| Client::new(url)));
                 let request = put("overwritten", vec![b'v'; bytes]);
                 try_join_all(clients.iter().cycle().take(calls).map(|one| one.try_put(request.clone()))).await.map(drop)
+            }
+            Self::Fleet => {
+                put_from_fleet(url).await;
+                Ok(())
             }
             Self::Reads { connections, calls, is_stalled } => {
                 read(connect(url, connections, is_stalled), calls, key_range("large"), is_stalled).await
@@ -168,6 +176,21 @@ async fn fill(client: &Client, urls: &[String], keys: Keys, percent: u32) -> Res
         try_join_all(txns.map(async |txn| client.kv().txn(txn).await)).await?;
     }
     Ok(())
+}
+
+async fn put_from_fleet(url: &str) {
+    // The member need not accept all connections.
+    let connect = async |_| {
+        let client = Client::new(url);
+        tokio::time::timeout(STALL_TIME, client.kv().range(key_range("none"))).await.ok()?.ok()?;
+        Some(client)
+    };
+    let clients = Vec::from_iter(join_all((0..3_000).map(connect)).await.into_iter().flatten());
+
+    let request = put("overwritten", vec![b'v'; 60_000]);
+    let results = join_all(clients.iter().map(|client| client.try_put(request.clone()))).await;
+    let served = results.iter().filter(|result| result.is_ok()).count();
+    println!("    {served} of {} connected clients of the fleet were served", clients.len());
 }
 
 fn connect(url: &str, connections: usize, is_stalled: bool) -> Vec<Channel> {
