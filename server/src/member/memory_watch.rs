@@ -19,6 +19,9 @@ const GROWTH_BYTES_PER_MILLISECOND: u64 = 2 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
+/// The kernel's memory for one socket, which a control group counts too. 6,000 sockets were measured at 9.5 MiB.
+const SOCKET_BYTES: u64 = 2048;
+
 /// Runs until the member stops.
 pub fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
     scheduling::prefer_short_slices();
@@ -57,12 +60,13 @@ fn measure(core: &Core, plan: MemoryPlan) -> Measurement {
         used = anonymous_bytes();
     }
 
+    let connections = core.records.activity.connections();
     Measurement {
         store,
-        connections: core.records.activity.connections(),
+        connections,
         stream_bytes: core.budget.stream_bytes() as u64,
         withheld_bytes: core.archive.as_ref().map_or(0, |archive| archive.tail.bytes_max() as u64),
-        anonymous_bytes: used.unwrap_or(0),
+        anonymous_bytes: used.map_or(0, |bytes| bytes + connections * SOCKET_BYTES),
     }
 }
 

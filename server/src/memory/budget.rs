@@ -89,7 +89,7 @@ pub struct Measurement {
     pub stream_bytes: u64,
     /// What keys and calls must do without: the archive's buffer, and stranded memory.
     pub withheld_bytes: u64,
-    /// The memory of the process according to the system; 0 if that is unknown.
+    /// The memory of the process according to the system, with its sockets; 0 if that is unknown.
     pub anonymous_bytes: u64,
 }
 
