@@ -232,9 +232,11 @@ async fn a_small_follower_takes_no_more_entries_than_its_stalled_log_can_hold() 
     cluster.members[0].id = cluster.client(0).status().await.header.expect("a header").member_id;
     cluster.move_leader(0).await;
     let received = || {
-        let page = http::read_body(&mut http::try_begin(cluster.members[2].url(), "GET", "/metrics", "").unwrap().1);
-        let counters = page.lines().filter(|line| line.starts_with("etcd_network_peer_received_bytes_total{"));
-        counters.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as usize).sum::<usize>()
+        let (_, mut response) = http::try_begin(cluster.members[2].url(), "GET", "/metrics", "").expect("it answers");
+        let page = http::read_body(&mut response);
+        let counters = page.lines().filter_map(|line| line.strip_prefix("etcd_network_peer_received_bytes_total{"));
+        let value = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
+        counters.map(|line| value(line).expect("a number") as usize).sum::<usize>()
     };
 
     // Each second, the follower lets one more entry pass.
