@@ -170,7 +170,7 @@ pub struct Consensus {
     avoids_leadership: bool,
     /// On the leader: the flow control of appends, by follower id.
     flows: BTreeMap<u64, Flow>,
-    /// The bytes of entries that may be in flight to one follower.
+    /// The size limit of the log entries that the leader has sent to one follower without an acknowledgement.
     inflight_bytes_max: usize,
     /// The state of database transfers, by follower id.
     transfers: BTreeMap<u64, SnapshotSendState>,

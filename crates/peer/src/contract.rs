@@ -43,7 +43,7 @@ pub trait PeerEvents: Send + Sync + 'static {
         false
     }
 
-    /// Whether the member is nearly out of memory, and a compaction or an unapplied entry may still free some.
+    /// Whether the member is nearly out of memory while a compaction runs, or while log entries wait to be applied.
     fn is_making_room(&self) -> bool {
         false
     }

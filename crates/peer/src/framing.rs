@@ -308,7 +308,8 @@ impl Decoder {
     /// Separate copies would have about the size of the store's values, and the allocator would place them among those
     /// values. Freeing the copies would then leave the store's memory pages half empty.
     ///
-    /// Only a protobuf of more than half a buffer is copied, because its buffer can have twice its size.
+    /// A large entry or message is the exception, and is copied. Otherwise it would keep a receive buffer of up to
+    /// twice its size allocated.
     fn decode<M: prost::Message + Default>(&mut self, skipped: usize, length: usize) -> Result<M, FramingError> {
         self.buffer.advance(skipped);
         let bytes = self.buffer.split_to(length);

@@ -70,7 +70,7 @@ pub trait WatcherMemory {
     fn has_room(&self) -> bool;
     fn add(&mut self, bytes: usize);
     fn remove(&mut self, bytes: usize);
-    /// Tells how much the stream's outbox holds, when [`WatchHub::limit_unread_bytes`] is called.
+    /// Records the size of the stream's queued watch responses. [`WatchHub::limit_unread_bytes`] calls this.
     fn record_unread(&mut self, bytes: usize);
 }
 

@@ -318,7 +318,7 @@ impl OutboxHandle {
         self.state.borrow().is_full()
     }
 
-    /// The queued bytes that are in memory, which those of streamed responses are not.
+    /// The size of the queued responses, without the parts of streamed responses that are not encoded yet.
     pub(super) fn encoded_bytes(&self) -> usize {
         let state = self.state.borrow();
         state.bytes - state.streamed.iter().map(|(left, _)| left.bytes).sum::<usize>()

@@ -116,7 +116,7 @@ async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accoun
 async fn evict_when_overrun(core: Arc<Core>, hub: Rc<WatchHub>, accounts: Rc<Accounts>) {
     loop {
         accounts.until_overrun().await;
-        // This also tells each account how much its unread events take now.
+        // Refresh the size of each connection's unread watch events, which helps decide which connections to close.
         hub.limit_unread_bytes(core.budget.unread_event_bytes_max());
         accounts.evict();
     }

@@ -91,7 +91,7 @@ impl Accounts {
         let mut queues = self.queues.borrow_mut();
         queues.iter_mut().for_each(|queue| queue.retain(|waiter| !waiter.grant.is_closed()));
 
-        // Calls usually hold little, and thousands of idle connections then need no visit.
+        // Search the connections for the largest user of memory only if this thread's calls use much of it.
         let clients = if self.bytes() >= LARGE_MESSAGE_BYTES_MIN { self.clients() } else { Vec::new() };
         let largest = clients.into_iter().max_by_key(|account| account.transient_bytes());
 
@@ -112,7 +112,8 @@ impl Accounts {
         self.ledger.budget.overrun.notified().await;
     }
 
-    /// Closes the connections that hold most, until this thread has freed its part of what is above the ceiling.
+    /// Closes this thread's connections, beginning with those that use the most memory. Each connection thread frees an
+    /// equal part of the bytes by which the process exceeds its memory ceiling.
     pub fn evict(&self) {
         let budget = &self.ledger.budget;
         let mut holders = self.clients();
@@ -174,7 +175,7 @@ pub struct Account {
     /// How much of a request the client may send without a grant.
     pub stream_window: u32,
     held: Counts,
-    /// The thread counts these together, because connections share large values.
+    /// The size of the unread watch events. It is not part of `held`, because connections share large values.
     unread_event_bytes: Cell<usize>,
     /// How much the client has sent of large requests, and read of replies.
     moved_bytes: Cell<usize>,
@@ -327,12 +328,12 @@ impl Account {
         call_bytes(self.held.get())
     }
 
-    /// What the connection's calls and unread events take.
+    /// The memory of the connection's calls and of its unread watch events.
     fn transient_bytes(&self) -> usize {
         self.bytes() + self.unread_event_bytes.get()
     }
 
-    /// The most that closing the connection would free. Work that the member has begun ends by itself, and no sooner.
+    /// The most memory that closing the connection would free. That excludes calls which the member is executing.
     fn evictable_bytes(&self) -> usize {
         let [call, transfer, _served, _log, stream] = self.held.get();
         call + transfer + stream + self.unread_event_bytes.get()

@@ -119,13 +119,13 @@ pub struct Budget {
     withheld_bytes: AtomicU64,
     lingering_bytes: AtomicU64,
     connections_max: AtomicU64,
-    /// What the calls would hold with the process at its ceiling. Waiting calls may take that much.
+    /// The memory limit for all calls, including waiting ones: their present use, plus the room below [`ceiling`].
     calls_max: AtomicUsize,
     /// The part of `calls_max` that the plan leaves to calls. Grants, sorts and unread events have shares of it.
     capacity: AtomicUsize,
-    /// What the streams and watchers would hold with the process at its [`lasting_ceiling`].
+    /// The memory limit for streams and watchers: their present use, plus the room below [`lasting_ceiling`].
     streams_max: AtomicUsize,
-    /// By how much the process is above its ceiling.
+    /// The bytes by which the measured memory of the process exceeds [`ceiling`].
     excess_bytes: AtomicUsize,
     is_in_danger: AtomicBool,
     leader_log_room: AtomicUsize,
@@ -184,7 +184,7 @@ impl Budget {
         }
     }
 
-    /// What the cached values may take: what the plan leaves them, but nothing that is above the ceiling.
+    /// The size limit of the value cache: its planned share, or less if the process would exceed its memory ceiling.
     pub fn value_bytes_max(plan: MemoryPlan, measured: &Measurement) -> u64 {
         let beside_values = measured.anonymous_bytes.saturating_sub(measured.store.value_bytes);
         let at_ceiling = ceiling(plan).saturating_sub(beside_values);
@@ -264,7 +264,7 @@ impl Budget {
         self.plan().calls_min() as usize / 2 / self.reports.len()
     }
 
-    /// Whether the process is above its ceiling.
+    /// Whether the measured memory of the process exceeds its ceiling, beyond which calls get only their minimum.
     pub fn is_exhausted(&self) -> bool {
         self.excess_bytes() > 0
     }

@@ -114,7 +114,7 @@ impl Stream for Requests {
     }
 }
 
-/// Counts one Watch stream for its connection.
+/// Adds the memory of one Watch stream's watchers and unread events to the account of its connection.
 pub(super) struct StreamMemory {
     watchers: Charge,
     unread_bytes: usize,

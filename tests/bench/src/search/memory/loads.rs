@@ -70,7 +70,7 @@ pub enum Load {
     DeleteAll {
         watchers: usize,
     },
-    /// Waits until a member that was paused answers reads.
+    /// Waits until a follower that was paused has caught up, so that it answers a linearizable read.
     CatchUp {
         member: usize,
     },
