@@ -33,8 +33,8 @@ const SHARE_BYTES_MIN_IF_LONG: usize = 512;
 /// response from appearing stalled.
 const TAKEN_BYTES_MAX: usize = 64 * 1024;
 
-/// The largest buffer that an idle outbox keeps.
-const KEPT_BUFFER_BYTES_MAX: usize = 1024;
+/// The outboxes of a thread keep their buffers for the next responses only if those fit into equal parts of this size.
+const KEPT_BYTES_PER_THREAD: usize = 1024 * 1024;
 
 /// Bytes that are ready to be sent. An empty chunk stands for the rest of a streamed response.
 #[derive(Default)]
@@ -60,6 +60,12 @@ impl OutboxShared {
         self.thread_bytes.get() >= self.thread_bytes_max.get()
     }
 
+    /// The largest buffer that an idle outbox keeps.
+    fn kept_bytes_max(self: &Rc<Self>) -> usize {
+        // Each outbox has one reference.
+        (KEPT_BYTES_PER_THREAD / Rc::strong_count(self)).max(1024)
+    }
+
     /// Whether a revision of this size must be streamed. Each outbox takes one more revision however scarce memory is,
     /// so that no client waits for another; hundreds of stalled clients must not hold a large one each.
     pub(super) fn must_stream(&self, revision_bytes: impl FnOnce() -> usize) -> bool {
@@ -74,8 +80,8 @@ struct OutboxState {
     /// The streamed responses, each with the size of what is not encoded yet.
     streamed: VecDeque<(Size, Box<dyn StreamedFrames>)>,
     tail: BytesMut,
-    /// The length of the previous tail, which predicts that of the next.
-    last_tail_bytes: usize,
+    /// The lengths of the last two tails. The longer predicts the next, because a burst ends with a short one.
+    last_tail_bytes: [usize; 2],
     tail_messages: usize,
     tail_events: u64,
     bytes: usize,
@@ -113,7 +119,7 @@ pub(super) fn outbox(shared: Rc<OutboxShared>, client: Option<SocketAddr>) -> (O
         chunks: VecDeque::new(),
         streamed: VecDeque::new(),
         tail: BytesMut::new(),
-        last_tail_bytes: 0,
+        last_tail_bytes: [0; 2],
         tail_messages: 0,
         tail_events: 0,
         bytes: 0,
@@ -151,8 +157,8 @@ impl OutboxState {
     fn close_tail(&mut self, ends_message: bool) {
         if !self.tail.is_empty() {
             // The rest of a buffer keeps all of it allocated, so only a small buffer is used further.
-            let is_small = self.tail.capacity() <= KEPT_BUFFER_BYTES_MAX;
-            self.last_tail_bytes = self.tail.len();
+            let is_small = self.tail.capacity() <= self.shared.kept_bytes_max();
+            self.last_tail_bytes = [self.last_tail_bytes[1], self.tail.len()];
             let chunk = Chunk {
                 bytes: if is_small { self.tail.split() } else { std::mem::take(&mut self.tail) }.freeze(),
                 messages: self.tail_messages,
@@ -389,7 +395,8 @@ impl OutboxHandle {
 
         let total = HEAD_BYTES + length;
         if total < SHARE_BYTES_MIN {
-            let expected_bytes = if state.tail.is_empty() { state.last_tail_bytes } else { 0 };
+            let expected_bytes =
+                if state.tail.is_empty() { state.last_tail_bytes[0].max(state.last_tail_bytes[1]) } else { 0 };
             state.tail.reserve(total.max(expected_bytes));
         }
         state.tail.put_slice(&head(length));
