@@ -49,8 +49,8 @@ impl CatchUpPace {
         }
     }
 
-    /// Delays any appends while the follower's log has more to write than its memory allows. That delays no commit,
-    /// because the follower could not have acknowledged them sooner.
+    /// Delays any appends while the follower's log has more to write than its memory allows. The follower could
+    /// not have acknowledged them before its log has written the rest.
     pub(crate) async fn wait_for_log(is_log_full: impl Fn() -> bool) {
         pause_while(is_log_full).await;
     }
