@@ -44,7 +44,18 @@ pub async fn make_room(core: &Core, cost: u64) -> bool {
     let can_fit = core.config.store.quota_backend_bytes.is_none_or(|quota| cost < quota);
     let is_short = || !core.has_room(cost) && (core.config.store.auto_reclaim || core.is_index_full());
     let compacting = async { while can_fit && is_short() && compact_if(core, is_short).await {} };
-    drop(tokio::time::timeout(core.config.request_timeout, compacting).await);
+
+    // A compaction frees room long before it ends.
+    let has_room = async {
+        while is_short() {
+            core.quota_alarm.room_measured.notified().await;
+        }
+    };
+    tokio::select! {
+        () = compacting => {}
+        () = has_room => {}
+        () = tokio::time::sleep(core.config.request_timeout) => {}
+    }
     core.has_room(cost)
 }
 
