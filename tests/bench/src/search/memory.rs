@@ -17,7 +17,7 @@ use kvorum_base::random::Random;
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::{Client, usage};
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustix::process::Signal;
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -33,10 +33,6 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs at least `mixes` random combinations of loads against `server`. Fails if the member mishandles one.
 pub fn run(server: &Path, first_seed: u64, mixes: usize) -> Result<(), String> {
-    // The fleet needs more descriptors than a process has by default.
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(|error| error.to_string())?;
-
     let seeds = mixes.div_ceil(MIXES_PER_SEED);
     let mut found = 0;
     for seed in (first_seed..).take(seeds) {
@@ -145,7 +141,20 @@ async fn try_mix(cluster: &Cluster, keys: Keys, mix: &[(Load, usize)]) -> usize 
     let names = mix.iter().map(|(load, _)| format!("{load:?}")).chain(["the quiet client".to_owned()]);
     let failures =
         names.zip(results.into_iter().chain([quiet])).filter_map(|(name, result)| Some((name, result.err()?)));
-    failures.inspect(|(name, status)| println!("  FINDING: {name} got {:?}", status.message())).count()
+    let found = failures.inspect(|(name, status)| println!("  FINDING: {name} got {:?}", status.message())).count();
+    if found > 0 {
+        print_last_warnings(cluster);
+    }
+    found
+}
+
+fn print_last_warnings(cluster: &Cluster) {
+    for (number, member) in cluster.members.iter().enumerate() {
+        let log = member.log();
+        for warning in log.lines().rev().filter(|line| line.contains(r#""level":"warn""#)).take(3) {
+            println!("    member {number}: {warning}");
+        }
+    }
 }
 
 /// Connects, and then reads and writes a key every [`SAMPLE_INTERVAL`] until `is_over` is set. Returns the p99

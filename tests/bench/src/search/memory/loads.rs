@@ -1,5 +1,6 @@
 //! The loads that the search for memory mixes. A full store may refuse writes; every other error is a finding.
 
+use std::error::Error;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -13,6 +14,9 @@ use tonic::transport::{Channel, Endpoint};
 
 /// How long clients that do not read stay connected.
 const STALL_TIME: Duration = Duration::from_secs(3);
+
+/// How long a client of the fleet waits for its reply. After its connection was closed, it may not get another one.
+const FLEET_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The keys with which the store is filled.
 #[derive(Clone, Copy, Debug)]
@@ -41,8 +45,10 @@ pub enum Load {
         bytes: usize,
     },
     /// Thousands of connected clients put one value each at the same time. Each is small enough to be sent unasked.
-    /// They may be refused, and their connections closed.
-    Fleet,
+    /// Their connections may be closed.
+    Fleet {
+        connections: usize,
+    },
     /// Reads of one value of a megabyte.
     Reads {
         connections: usize,
@@ -83,7 +89,7 @@ impl Load {
         let connections = pick(random, &[1, 10, 300]);
         let is_stalled = random.chance(500);
         match random.below(7) {
-            0 if connections == 300 && is_stalled => Self::Fleet,
+            0 if connections == 300 && is_stalled => Self::Fleet { connections: pick(random, &[3_000, 6_000]) },
             0 | 1 => Self::Puts { connections, calls: 300, bytes: pick(random, &[5_000, 60_000, 300_000, 1_000_000]) },
             2 => Self::Reads { connections, calls: 300, is_stalled },
             3 => Self::Lists { connections: connections.min(100), is_stalled },
@@ -104,10 +110,7 @@ impl Load {
                 let request = put("overwritten", vec![b'v'; bytes]);
                 try_join_all(clients.iter().cycle().take(calls).map(|one| one.try_put(request.clone()))).await.map(drop)
             }
-            Self::Fleet => {
-                put_from_fleet(url).await;
-                Ok(())
-            }
+            Self::Fleet { connections } => put_from_fleet(url, connections).await,
             Self::Reads { connections, calls, is_stalled } => {
                 read(connect(url, connections, is_stalled), calls, key_range("large"), is_stalled).await
             }
@@ -117,10 +120,7 @@ impl Load {
                 read(connect(url, connections, is_stalled), connections, page, is_stalled).await
             }
             Self::StalledWatches { connections } => watch_without_reading(url, connections, 1).await,
-            Self::LeakedWatches { connections } => {
-                leak_watches(url, connections).await;
-                Ok(())
-            }
+            Self::LeakedWatches { connections } => leak_watches(url, connections).await,
             Self::Grants { connections } => {
                 let clients = Vec::from_iter((0..connections).map(|_| Client::new(url)));
                 let grant = async |one: &Client| one.lease().lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 0 }).await;
@@ -178,19 +178,41 @@ async fn fill(client: &Client, urls: &[String], keys: Keys, percent: u32) -> Res
     Ok(())
 }
 
-async fn put_from_fleet(url: &str) {
-    // The member need not accept all connections.
+async fn put_from_fleet(url: &str, connections: usize) -> Result<(), Status> {
     let connect = async |_| {
         let client = Client::new(url);
         tokio::time::timeout(STALL_TIME, client.kv().range(key_range("none"))).await.ok()?.ok()?;
         Some(client)
     };
-    let clients = Vec::from_iter(join_all((0..3_000).map(connect)).await.into_iter().flatten());
+    let mut clients = Vec::new();
+    while clients.len() < connections {
+        let before = clients.len();
+        clients.extend(join_all((0..100).map(connect)).await.into_iter().flatten());
+        // The member need not accept all connections.
+        if clients.len() == before {
+            break;
+        }
+    }
+    if clients.is_empty() {
+        return Err(Status::unavailable("no client could connect"));
+    }
 
     let request = put("overwritten", vec![b'v'; 60_000]);
-    let results = join_all(clients.iter().map(|client| client.try_put(request.clone()))).await;
-    let served = results.iter().filter(|result| result.is_ok()).count();
-    println!("    {served} of {} connected clients of the fleet were served", clients.len());
+    let puts = clients.iter().map(|client| tokio::time::timeout(FLEET_TIMEOUT, client.try_put(request.clone())));
+    let ended = Vec::from_iter(join_all(puts).await.into_iter().flatten());
+    let late = clients.len() - ended.len();
+    let closed = count_closed(ended)?;
+    println!("    of {} connected clients of the fleet, {closed} were closed and {late} got no reply", clients.len());
+    Ok(())
+}
+
+/// The number of calls whose connection has ended. Fails if the member has answered one with an error, unless the store
+/// is full.
+fn count_closed<T>(results: Vec<Result<T, Status>>) -> Result<usize, Status> {
+    let failures = results.into_iter().filter_map(Result::err);
+    let (closed, answered): (Vec<_>, Vec<_>) = failures.partition(|status| status.source().is_some());
+    answered.into_iter().try_for_each(unless_full)?;
+    Ok(closed.len())
 }
 
 fn connect(url: &str, connections: usize, is_stalled: bool) -> Vec<Channel> {
@@ -221,7 +243,7 @@ async fn watch_without_reading(url: &str, connections: usize, start_revision: i6
     Ok(())
 }
 
-async fn leak_watches(url: &str, connections: usize) {
+async fn leak_watches(url: &str, connections: usize) -> Result<(), Status> {
     let request = creation(pb::WatchCreateRequest { key: vec![b'w'; 2_000].into(), ..Default::default() });
     let watches = 120_000 / connections;
     let leak = async |channel| {
@@ -235,10 +257,11 @@ async fn leak_watches(url: &str, connections: usize) {
     let leaked = join_all(connect(url, connections, false).into_iter().map(leak)).await;
     tokio::time::sleep(STALL_TIME).await;
 
-    let closed = leaked.iter().filter(|stream| stream.is_err()).count();
+    let closed = count_closed(leaked)?;
     if closed > 0 {
         println!("    {closed} connections with leaked watches were closed");
     }
+    Ok(())
 }
 
 fn creation(create: pb::WatchCreateRequest) -> pb::WatchRequest {
