@@ -121,8 +121,8 @@ impl<'a> EventRef<'a> {
         self.field_length() - values.filter(|length| *length >= SHARE_BYTES_MIN).sum::<usize>()
     }
 
-    /// The encoded bytes that precede the event's `KeyValue` in the response.
-    fn head(&self) -> SmallBuffer {
+    #[inline]
+    pub(super) fn write(&self, sink: &mut impl Sink) {
         let mut head = SmallBuffer::new();
         head.push(TAG_EVENTS);
         head.push_varint(self.message_length() as u64);
@@ -132,13 +132,9 @@ impl<'a> EventRef<'a> {
         }
         head.push(TAG_EVENT_KV);
         head.push_varint(self.event.kv.len() as u64);
-        head
-    }
-
-    #[inline]
-    pub(super) fn write(&self, sink: &mut impl Sink) {
-        sink.put(self.head().as_slice());
+        sink.put(head.as_slice());
         sink.put_shared(&self.event.kv);
+
         if let Some(previous) = self.previous {
             let mut head = SmallBuffer::new();
             head.push(TAG_EVENT_PREVIOUS);

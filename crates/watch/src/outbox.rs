@@ -408,9 +408,8 @@ impl OutboxHandle {
 
         state.bytes += total;
         state.messages += 1;
-        let shared = Rc::clone(&state.shared);
-        shared.thread_bytes.set(shared.thread_bytes.get() + total);
-        shared.counters.add_pending_events(events as i64);
+        state.shared.thread_bytes.update(|bytes| bytes + total);
+        state.shared.counters.add_pending_events(events as i64);
         if state.tail.is_empty() {
             // The frame ended with a value that was passed by reference, so that value's chunk counts the message.
             let last = state.chunks.back_mut().expect("the frame's last chunk was just added");
@@ -420,7 +419,7 @@ impl OutboxHandle {
         } else {
             state.tail_messages += 1;
             state.tail_events += events as u64;
-            if state.tail.len() >= shared.limits.chunk_bytes {
+            if state.tail.len() >= state.shared.limits.chunk_bytes {
                 state.close_tail(true);
             }
         }
