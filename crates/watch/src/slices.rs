@@ -13,7 +13,7 @@ use crate::history::{HistoryFailure, HistorySource, SliceRequest};
 const SLICE_EVENTS_MAX: usize = 1024;
 
 /// The slices that a thread keeps for the responses that it is encoding. Any other slice is read again.
-const RECENT_BYTES_MAX: usize = 4 << 20;
+const RECENT_BYTES_MAX: usize = 2 << 20;
 
 /// What the large revisions of one thread share.
 #[derive(Default)]
