@@ -13,6 +13,6 @@ mod stranded;
 #[cfg(test)]
 mod tests;
 
-pub use account::{Account, Accounts, Charge, Grant};
+pub use account::{Account, Accounts, Charge, Closing, ClosingReason, Grant};
 pub use budget::{Budget, Measurement, Pool, Purpose, danger};
 pub use stranded::Stranded;

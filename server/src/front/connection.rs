@@ -30,7 +30,7 @@ use crate::front::http::{http1, http2};
 use crate::front::services::watch::WatchStreams;
 use crate::front::transport::{
     Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns, MessageReader, Payload,
-    Port, PortContent, ReadPause, Responder, Status, deadline_reached, gather,
+    Port, PortContent, Responder, Status, deadline_reached, gather,
 };
 use crate::front::turning_away::{self, is_diagnosis};
 use crate::limits::{
@@ -137,7 +137,8 @@ async fn shake_hands(
     let HttpContext { config, info, account, .. } = http;
     // etcd serves a TLS port that has pages with Go's HTTP server, which allows any number of pings.
     let limits_pings = !info.is_secure || info.serves == PortContent::Calls;
-    let (socket, flusher) = gather(ClientSocket::new(stream, limits_pings.then_some(config.keepalive.gap_min)));
+    let socket = ClientSocket::new(stream, limits_pings.then_some(config.keepalive.gap_min));
+    let (socket, flusher) = gather(socket, Rc::clone(account));
     let handshake = bursts::server_builder()
         .initial_window_size(account.stream_window)
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX.min(account.stream_window as usize))
@@ -178,7 +179,6 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let (bodies, inflating, watches, has_snapshot) = Default::default();
     let mut connection_context = ConnectionContext { http, bodies, inflating, watches, outlasts_outage, has_snapshot };
     let mut window = CONNECTION_WINDOW_BYTES;
-    let mut read_pause = ReadPause::default();
     let end = poll_fn(|context| {
         if !stopping && shutdown.as_mut().poll(context).is_ready() {
             stopping = true;
@@ -198,9 +198,8 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
         if keepalive.poll_unresponsive(context, || flusher.last_read()).is_ready() {
             return Poll::Ready(CloseReason::Closed);
         }
-        std::task::ready!(read_pause.poll(&connection_context.http.account, context));
         // Requests that wait for memory must not take the window of those that have it.
-        let wanted = CONNECTION_WINDOW_BYTES + connection_context.http.account.paused_window(context).min(1 << 30);
+        let wanted = CONNECTION_WINDOW_BYTES + connection_context.http.account.paused_window().min(1 << 30);
         if std::mem::replace(&mut window, wanted) != wanted {
             connection.set_target_window_size(wanted);
         }

@@ -6,8 +6,7 @@
 //!   member calls its own services. [`call_record`] and [`stream_meter`] collect what the log and the metrics learn of
 //!   it.
 //! - [`socket`] gathers writes into few system calls. [`payload`] and [`incomplete_message`] count the memory of
-//!   a slow client, and [`inflate_turns`] limits how much time its compressed requests take. [`read_pause`] stops
-//!   the reading when the process is about to run out of memory.
+//!   a slow client, and [`inflate_turns`] limits how much time its compressed requests take.
 
 mod browser_access;
 mod call;
@@ -17,7 +16,6 @@ mod incomplete_message;
 mod inflate_turns;
 mod payload;
 mod port;
-mod read_pause;
 mod reply_channel;
 mod socket;
 mod stream_meter;
@@ -33,7 +31,6 @@ pub use incomplete_message::IncompleteMessage;
 pub use inflate_turns::InflateTurns;
 pub use payload::Payload;
 pub use port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
-pub use read_pause::ReadPause;
 pub use reply_channel::{ReplyPart, ReplyReceiver};
 pub use socket::{Flusher, GatheringSocket, gather};
 pub use stream_meter::StreamMeter;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_watch::{WatchConfig, WatchHub};
 use tokio::sync::Semaphore;
+use tokio::time::MissedTickBehavior;
 
 use crate::front::dispatch::Dispatcher;
 use crate::front::resources::Resources;
@@ -95,9 +96,11 @@ async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
     }
 }
 
-/// Fails late reads, withdraws canceled writes, and reports to the member's budget, records and watchdog.
+/// Fails late reads, withdraws canceled writes, closes stalled connections, and reports to the member's budget,
+/// records and watchdog.
 async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accounts>) {
     let mut interval = tokio::time::interval(SWEEP_INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut unread_events = accounts.open(None).charge(Purpose::Call, 0);
     loop {
         interval.tick().await;
@@ -108,6 +111,7 @@ async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accoun
         kv.context.replies.collect_activity(&hub);
         unread_events.set(hub.limit_unread_bytes(kv.context.core.budget.unread_event_bytes_max()));
         accounts.report();
+        accounts.close_stalled(SWEEP_INTERVAL);
         kv.context.core.records.turns.count(CountedThread::Connections(worker));
     }
 }
@@ -118,7 +122,7 @@ async fn evict_when_overrun(core: Arc<Core>, hub: Rc<WatchHub>, accounts: Rc<Acc
         accounts.until_overrun().await;
         // Refresh the size of each connection's unread watch events, which helps decide which connections to close.
         hub.limit_unread_bytes(core.budget.unread_event_bytes_max());
-        accounts.evict();
+        accounts.evict().await;
     }
 }
 

@@ -19,7 +19,7 @@ use crate::front::transport::{ConnectionConfig, PortContent};
 use crate::front::{connection, worker};
 use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
 use crate::member::core::Core;
-use crate::memory::Accounts;
+use crate::memory::{Accounts, Closing, ClosingReason};
 
 /// Configuration of the connection threads.
 #[derive(Clone)]
@@ -99,10 +99,13 @@ async fn run(
             connections.spawn_local(async move {
                 let _open = core.records.activity.open_connection(client.map(|client| client.ip()));
                 tokio::select! {
-                    () = connection::serve(dispatcher, config, Rc::clone(&account), stream, port) => {}
-                    held_bytes = account.until_stalled() => warn_of_stall(client, held_bytes),
-                    held_bytes = account.until_evicted() => warn_of_eviction(client, held_bytes),
+                    biased;
+                    Closing { reason, held_bytes } = account.until_closed() => match reason {
+                        ClosingReason::Stalled => warn_of_stall(client, held_bytes),
+                        ClosingReason::Evicted => warn_of_eviction(client, held_bytes),
+                    },
                     () = async { tokio::time::sleep(DIAGNOSIS_CONNECTION_TIME_MAX).await }, if is_brief => {}
+                    () = connection::serve(dispatcher, config, Rc::clone(&account), stream, port) => {}
                 }
                 drop(permit);
             });

@@ -61,12 +61,14 @@ fn measure(core: &Core, plan: MemoryPlan) -> Measurement {
     }
 
     let connections = core.records.activity.connections();
+    let socket_bytes = connections * SOCKET_BYTES;
     Measurement {
         store,
         connections,
         stream_bytes: core.budget.stream_bytes() as u64,
         withheld_bytes: core.archive.as_ref().map_or(0, |archive| archive.tail.bytes_max() as u64),
-        anonymous_bytes: used.map_or(0, |bytes| bytes + connections * SOCKET_BYTES),
+        anonymous_bytes: used.map_or(0, |bytes| bytes + socket_bytes),
+        socket_bytes,
     }
 }
 

@@ -4,18 +4,19 @@
 //! flood gets two thirds of a pool, and ten floods leave a twentieth free, so a quiet client finds room at once. Only
 //! when very many connections want one large item each does the pool run out, and they take turns.
 //!
-//! A call is refused only if even waiting would take too much memory. **The holder pays**: a connection is closed if
-//! its client has stalled while others wait, or if it holds most when the process is about to run out of memory.
+//! A call is refused only if even waiting would take too much memory. Some memory is taken without asking
+//! ([`reading`]), so it may have to be taken back ([`closing`]).
+
+mod closing;
+mod reading;
 
 use std::cell::{Cell, RefCell};
-use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
-use futures_util::task::AtomicWaker;
 use kvorum_base::fair_queue::{Choice, FairQueue};
 use kvorum_config::limits::BufferLimits;
 use slab::Slab;
@@ -23,10 +24,9 @@ use tokio::sync::{Notify, oneshot};
 
 use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, ThreadReport, call_bytes};
 use super::ledger::{Counts, Ledger};
-use crate::limits::{
-    CONNECTION_BYTES, CONNECTIONS_MIN, LARGE_MESSAGE_BYTES_MIN, MODEST_HOLDING_BYTES_MAX, SMALL_HOLDING_BYTES,
-    STALL_TIME_MAX, WAITING_CALL_BYTES,
-};
+use crate::limits::{LARGE_MESSAGE_BYTES_MIN, MODEST_HOLDING_BYTES_MAX, SMALL_HOLDING_BYTES, WAITING_CALL_BYTES};
+use closing::Stall;
+pub use closing::{Closing, ClosingReason};
 
 /// The accounts of one connection thread, and their calls that wait for a grant.
 pub struct Accounts {
@@ -39,9 +39,16 @@ pub struct Accounts {
     /// For each pool, whether the call whose turn it is waits for what other connections hold.
     is_starved: [Cell<bool>; 2],
     changed: Notify,
-    /// Signals that calls on some thread are starved.
-    scarcity: Notify,
+    /// The most memory that the reads of this thread may have taken since it last measured the process.
+    unmeasured_bytes: Cell<usize>,
+    /// The value of [`Budget::overruns`] up to which this thread has evicted connections.
+    handled_overruns: Cell<u64>,
+    /// The connections that wait for the end of an eviction.
+    paused_readers: RefCell<Vec<Waker>>,
+    /// Counts the calls of [`Self::close_stalled`].
+    sweeps: Cell<u64>,
     open: RefCell<Slab<Weak<Account>>>,
+    opened_count: Cell<u64>,
 }
 
 struct Waiter {
@@ -53,8 +60,21 @@ struct Waiter {
 impl Accounts {
     pub fn new(budget: &Arc<Budget>, thread: usize, limits: BufferLimits) -> Rc<Self> {
         let ledger = Ledger::new(Arc::clone(budget));
-        let (queues, is_awaited, is_starved, changed, scarcity, open) = Default::default();
-        Rc::new(Self { ledger, thread, limits, queues, is_awaited, is_starved, changed, scarcity, open })
+        Rc::new(Self {
+            ledger,
+            thread,
+            limits,
+            queues: RefCell::default(),
+            is_awaited: Default::default(),
+            is_starved: Default::default(),
+            changed: Notify::new(),
+            unmeasured_bytes: Cell::default(),
+            handled_overruns: Cell::default(),
+            paused_readers: RefCell::default(),
+            sweeps: Cell::default(),
+            open: RefCell::default(),
+            opened_count: Cell::default(),
+        })
     }
 
     /// Opens the account of a new connection.
@@ -63,14 +83,17 @@ impl Accounts {
         Rc::new_cyclic(|account| Account {
             all: Rc::clone(self),
             place: self.open.borrow_mut().insert(Weak::clone(account)),
+            number: self.opened_count.replace(self.opened_count.get() + 1),
             client,
             stream_window,
             held: Counts::default(),
             unread_event_bytes: Cell::default(),
             moved_bytes: Cell::default(),
+            moved_at_sweep: self.sweeps.clone(),
             paused_streams: Cell::default(),
-            connection: AtomicWaker::default(),
-            eviction: Notify::new(),
+            stall: Cell::default(),
+            closing: Cell::default(),
+            connection: RefCell::new(Waker::noop().clone()),
         })
     }
 
@@ -95,48 +118,12 @@ impl Accounts {
         let clients = if self.bytes() >= LARGE_MESSAGE_BYTES_MIN { self.clients() } else { Vec::new() };
         let largest = clients.into_iter().max_by_key(|account| account.transient_bytes());
 
-        let budget = &self.ledger.budget;
-        *budget.reports[self.thread].lock() = ThreadReport {
+        *self.ledger.budget.reports[self.thread].lock() = ThreadReport {
             bytes: self.bytes(),
             waiting_calls: queues.iter().map(FairQueue::len).sum(),
             is_starved: self.is_starved[Pool::Memory as usize].get(),
             holder: largest.map_or((0, None), |largest| (largest.transient_bytes(), largest.client)),
         };
-        if budget.is_starved() {
-            self.scarcity.notify_waiters();
-        }
-    }
-
-    /// Completes when the process is about to run out of memory. Then call [`Self::evict`].
-    pub async fn until_overrun(&self) {
-        self.ledger.budget.overrun.notified().await;
-    }
-
-    /// Closes this thread's connections, beginning with those that use the most memory. Each connection thread frees an
-    /// equal part of the bytes by which the process exceeds its memory ceiling.
-    pub fn evict(&self) {
-        let budget = &self.ledger.budget;
-        let mut holders = self.clients();
-        holders.sort_by_key(|holder| Reverse(holder.evictable_bytes()));
-
-        let connection_bytes = self.further_connection_bytes();
-        let held = holders.iter().map(|holder| holder.evictable_bytes()).sum::<usize>() + connection_bytes;
-        let part = budget.excess_bytes() / budget.reports.len();
-        let mut excess = part.min(held.saturating_sub(budget.unevicted_bytes()));
-        for holder in holders {
-            if excess == 0 {
-                break;
-            }
-            excess = excess.saturating_sub(holder.evictable_bytes() + connection_bytes.min(CONNECTION_BYTES as usize));
-            holder.eviction.notify_one();
-        }
-    }
-
-    /// The memory of this thread's connections beyond those that are always accepted. They were accepted while they
-    /// were idle, but a connection's buffers grow with its first large request, and stay that large.
-    fn further_connection_bytes(&self) -> usize {
-        let always_accepted = CONNECTIONS_MIN as usize / self.ledger.budget.reports.len();
-        self.open.borrow().len().saturating_sub(always_accepted) * CONNECTION_BYTES as usize
     }
 
     fn clients(&self) -> Vec<Rc<Account>> {
@@ -171,6 +158,8 @@ pub struct Account {
     all: Rc<Accounts>,
     /// The key of this account in [`Accounts::open`].
     place: usize,
+    /// Newer connections of the thread have higher numbers.
+    number: u64,
     client: Option<SocketAddr>,
     /// How much of a request the client may send without a grant.
     pub stream_window: u32,
@@ -179,10 +168,14 @@ pub struct Account {
     unread_event_bytes: Cell<usize>,
     /// How much the client has sent of large requests, and read of replies.
     moved_bytes: Cell<usize>,
+    /// The value of [`Accounts::sweeps`] when `moved_bytes` last grew.
+    moved_at_sweep: Cell<u64>,
     /// The requests that are not read because they wait for a grant.
     paused_streams: Cell<u32>,
-    connection: AtomicWaker,
-    eviction: Notify,
+    stall: Cell<Stall>,
+    closing: Cell<Option<Closing>>,
+    /// Wakes the connection's task, which waits in [`Self::until_closed`].
+    connection: RefCell<Waker>,
 }
 
 impl Drop for Account {
@@ -248,13 +241,6 @@ impl Account {
         self.is_at_cap() || is_too_much(self.bytes(), || self.budget().free_for_calls())
     }
 
-    /// Whether the process is about to run out of memory, and the clients of this thread have a part in that.
-    #[inline]
-    pub fn must_pause(&self) -> bool {
-        let budget = self.budget();
-        budget.is_in_danger() && self.all.bytes() + self.all.further_connection_bytes() > budget.unevicted_bytes()
-    }
-
     /// Whether the connection may open another stream, or create another watcher.
     pub fn has_room_for_streams(&self) -> bool {
         !is_too_much(self.held.get()[Purpose::Stream as usize], || self.budget().free_for_streams())
@@ -278,7 +264,10 @@ impl Account {
     /// Records that the client has sent or read bytes.
     #[inline]
     pub fn record_moved(&self, bytes: usize) {
-        self.moved_bytes.update(|moved| moved.wrapping_add(bytes));
+        if bytes > 0 {
+            self.moved_bytes.update(|moved| moved.wrapping_add(bytes));
+            self.moved_at_sweep.set(self.all.sweeps.get());
+        }
     }
 
     /// Records that the unread events of one Watch stream have changed from `before` to `now` bytes.
@@ -286,41 +275,15 @@ impl Account {
         self.unread_event_bytes.update(|bytes| bytes + now - before);
     }
 
-    /// Completes when the connection must be closed because the process is about to run out of memory. Returns how much
-    /// it holds.
-    pub async fn until_evicted(&self) -> usize {
-        self.eviction.notified().await;
-        self.evictable_bytes()
-    }
-
-    /// Completes when the connection must be closed: others wait for its memory, and its client has hardly sent or read
-    /// anything for [`STALL_TIME_MAX`]. Returns how much the transfers hold.
-    pub async fn until_stalled(&self) -> usize {
-        let transfers = || self.held.get()[Purpose::Transfer as usize];
-        loop {
-            self.all.scarcity.notified().await;
-            let (held, moved_before) = (transfers(), self.moved_bytes.get());
-            if held <= SMALL_HOLDING_BYTES {
-                continue;
-            }
-            Box::pin(tokio::time::sleep(STALL_TIME_MAX)).await;
-            let moved = self.moved_bytes.get().wrapping_sub(moved_before);
-            if moved < held.min(transfers()) / 16 && self.budget().is_starved() {
-                return held;
-            }
-        }
-    }
-
     /// Records that a request has begun or ceased to wait with a full stream window.
     pub fn record_pause(&self, is_paused: bool) {
         self.paused_streams.update(|count| if is_paused { count + 1 } else { count - 1 });
-        self.connection.wake();
+        self.connection.borrow().wake_by_ref();
     }
 
-    /// How much of HTTP/2's window for the whole connection the waiting requests may occupy. Wakes the task when that
-    /// changes.
-    pub fn paused_window(&self, context: &Context<'_>) -> u32 {
-        self.connection.register(context.waker());
+    /// How much of HTTP/2's window for the whole connection the waiting requests may occupy. The connection's task is
+    /// woken when that changes.
+    pub fn paused_window(&self) -> u32 {
         self.paused_streams.get().saturating_mul(self.stream_window)
     }
 
@@ -331,12 +294,6 @@ impl Account {
     /// The memory of the connection's calls and of its unread watch events.
     fn transient_bytes(&self) -> usize {
         self.bytes() + self.unread_event_bytes.get()
-    }
-
-    /// The most memory that closing the connection would free. That excludes calls which the member is executing.
-    fn evictable_bytes(&self) -> usize {
-        let [call, transfer, _served, _log, stream] = self.held.get();
-        call + transfer + stream + self.unread_event_bytes.get()
     }
 }
 

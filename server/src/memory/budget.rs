@@ -91,6 +91,8 @@ pub struct Measurement {
     pub withheld_bytes: u64,
     /// The memory of the process according to the system, with its sockets; 0 if that is unknown.
     pub anonymous_bytes: u64,
+    /// The part of `anonymous_bytes` that the kernel has for sockets.
+    pub socket_bytes: u64,
 }
 
 impl Measurement {
@@ -125,9 +127,13 @@ pub struct Budget {
     capacity: AtomicUsize,
     /// The memory limit for streams and watchers: their present use, plus the room below [`lasting_ceiling`].
     streams_max: AtomicUsize,
-    /// The bytes by which the measured memory of the process exceeds [`ceiling`].
-    excess_bytes: AtomicUsize,
-    is_in_danger: AtomicBool,
+    is_exhausted: AtomicBool,
+    socket_bytes: AtomicU64,
+    value_bytes: AtomicU64,
+    unmeasured_bytes_max: AtomicUsize,
+    overruns: AtomicU64,
+    /// The memory of the process at the last overrun, or any lower measurement since.
+    overrun_at_bytes: AtomicU64,
     leader_log_room: AtomicUsize,
     pub(super) held: [AtomicUsize; 5],
     /// Signals that a waiting call may fit now.
@@ -156,7 +162,7 @@ impl Budget {
         // A count is a poor substitute for the measurement, because each connection counts a value that they share.
         let counted = store.index_bytes + store.value_bytes + stream_bytes + call_bytes;
         let used = if measured.anonymous_bytes > 0 { measured.anonymous_bytes } else { counted };
-        self.excess_bytes.store(used.saturating_sub(ceiling(plan)) as usize, Relaxed);
+        self.is_exhausted.store(used > ceiling(plan), Relaxed);
 
         // Every share has a floor, because a member must serve even if something else fills its memory.
         let share = |held: u64, ceiling: u64| (held + ceiling).saturating_sub(used).max(plan.calls_min());
@@ -176,10 +182,26 @@ impl Budget {
         self.index_max.store(planned.clamp(plan.calls_min(), at_ceiling), Relaxed);
 
         self.changed.notify_waiters();
+
+        self.socket_bytes.store(measured.socket_bytes, Relaxed);
+        self.value_bytes.store(store.value_bytes, Relaxed);
+        self.guard_process(measured.anonymous_bytes.saturating_sub(measured.socket_bytes));
+    }
+
+    /// Takes note of the process's memory according to the system, and signals an overrun if it is about to run out.
+    pub(super) fn guard_process(&self, anonymous_bytes: u64) {
         // Cached values give way before any connection is closed.
-        let is_in_danger = measured.anonymous_bytes.saturating_sub(store.value_bytes) > danger(plan);
-        self.is_in_danger.store(is_in_danger, Relaxed);
-        if is_in_danger {
+        let used = (anonymous_bytes + self.socket_bytes.load(Relaxed)).saturating_sub(self.value_bytes.load(Relaxed));
+        let plan = self.plan();
+        let step = plan.reserve() / 100;
+        let free = danger(plan).saturating_sub(used).max(2 * step);
+        self.unmeasured_bytes_max.store(free as usize / 2 / self.reports.len(), Relaxed);
+
+        // The allocator reuses what evicted connections have freed, but may not return it. So only growth evicts more.
+        let overrun_at = self.overrun_at_bytes.fetch_min(used, Relaxed);
+        if used > danger(plan).max(overrun_at + step) {
+            self.overrun_at_bytes.store(used, Relaxed);
+            self.overruns.fetch_add(1, Relaxed);
             self.overrun.notify_waiters();
         }
     }
@@ -249,24 +271,32 @@ impl Budget {
         self.calls_max.load(Relaxed).saturating_sub(self.call_bytes())
     }
 
+    /// The bytes by which the process exceeded its ceiling at the last overrun.
     pub(super) fn excess_bytes(&self) -> usize {
-        self.excess_bytes.load(Relaxed)
+        self.overrun_at_bytes.load(Relaxed).saturating_sub(ceiling(self.plan())) as usize
     }
 
+    /// How often the process was about to run out of memory.
     #[inline]
-    pub(super) fn is_in_danger(&self) -> bool {
-        self.is_in_danger.load(Relaxed)
+    pub(super) fn overruns(&self) -> u64 {
+        self.overruns.load(Relaxed)
     }
 
-    /// What the connections of each thread may keep even while the process is in danger. So they do not pay for those
-    /// of another thread, nor for the memory of a program that embeds the member.
+    /// How much memory the reads of each thread may take before it measures the process.
+    #[inline]
+    pub(super) fn unmeasured_bytes_max(&self) -> usize {
+        self.unmeasured_bytes_max.load(Relaxed)
+    }
+
+    /// What the connections of each thread may keep even in an overrun. So they do not pay for those of another thread,
+    /// nor for the memory of a program that embeds the member.
     pub(super) fn unevicted_bytes(&self) -> usize {
         self.plan().calls_min() as usize / 2 / self.reports.len()
     }
 
     /// Whether the measured memory of the process exceeds its ceiling, beyond which calls get only their minimum.
     pub fn is_exhausted(&self) -> bool {
-        self.excess_bytes() > 0
+        self.is_exhausted.load(Relaxed)
     }
 
     /// What the unread watch events of one thread may take. Further events are read from history later.

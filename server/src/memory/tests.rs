@@ -1,11 +1,15 @@
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Context;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use kvorum_config::limits::BufferLimits;
 use kvorum_config::memory::MemoryPlan;
 use kvorum_store::Resident;
+use tokio::io::ReadBuf;
+use tokio::task::JoinHandle;
 
 use super::*;
 use crate::limits::{LARGE_MESSAGE_BYTES_MIN, STALL_TIME_MAX};
@@ -104,26 +108,33 @@ fn grants_follow_the_measured_memory_and_the_limit() {
     });
 }
 
+fn closing(account: &Account) -> Option<ClosingReason> {
+    account.until_closed().now_or_never().map(|closing| closing.reason)
+}
+
+fn evict(accounts: &Accounts) {
+    tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(accounts.evict());
+}
+
+/// Lets twice [`STALL_TIME_MAX`] pass for a thread, in which one client moves `bytes_per_second`.
+async fn is_closed_as_stalled(accounts: &Accounts, account: &Account, bytes_per_second: usize) -> bool {
+    settle().await;
+    for _ in 0..2 * STALL_TIME_MAX.as_secs() {
+        account.record_moved(bytes_per_second);
+        accounts.report();
+        accounts.close_stalled(Duration::from_secs(1));
+    }
+    closing(account) == Some(ClosingReason::Stalled)
+}
+
 #[test]
 fn a_stalled_connection_ends_only_if_others_wait() {
     run(async |[accounts, _]| {
-        let held = fill(|| accounts.open(None));
-        let is_closed = async |moved_bytes| {
-            let client = async {
-                for _ in 0..4 {
-                    accounts.report();
-                    tokio::time::sleep(STALL_TIME_MAX / 2).await;
-                    held[0].account().record_moved(moved_bytes);
-                }
-            };
-            tokio::select! {
-                _ = held[0].account().until_stalled() => true,
-                () = client => false,
-            }
-        };
+        let held = fill(|| accounts.open("10.0.0.1:1".parse().ok()));
+        let is_closed = |bytes_per_second| is_closed_as_stalled(&accounts, held[0].account(), bytes_per_second);
         assert!(!is_closed(0).await);
         let _waiting = accounts.open(None).grant(Pool::Memory, MIB);
-        assert!(!is_closed(100_000).await);
+        assert!(!is_closed(20_000).await);
         assert!(is_closed(10).await);
     });
 }
@@ -131,21 +142,11 @@ fn a_stalled_connection_ends_only_if_others_wait() {
 #[test]
 fn a_connection_that_waits_for_the_disk_has_not_stalled() {
     run(async |[accounts, _]| {
-        let mut held = fill(|| accounts.open(None));
+        let mut held = fill(|| accounts.open("10.0.0.1:1".parse().ok()));
         let account = Rc::clone(held[0].account());
         let _waiting = accounts.open(None).grant(Pool::Memory, MIB);
-        let is_closed = async || {
-            let mut closed = Box::pin(account.until_stalled());
-            for _ in 0..4 {
-                accounts.report();
-                if tokio::time::timeout(STALL_TIME_MAX, &mut closed).await.is_ok() {
-                    return true;
-                }
-            }
-            false
-        };
-        assert!(!held[0].hold_during(is_closed()).await);
-        assert!(is_closed().await);
+        assert!(!held[0].hold_during(is_closed_as_stalled(&accounts, &account, 0)).await);
+        assert!(is_closed_as_stalled(&accounts, &account, 0).await);
     });
 }
 
@@ -177,8 +178,13 @@ fn waiting_calls_borrow_only_what_the_process_does_not_use() {
 fn measure(budget: &Budget, index_mib: u64, connections: u64, anonymous_mib: u64) {
     let store = Resident { index_bytes: index_mib << 20, ..Resident::default() };
     let stream_bytes = budget.stream_bytes() as u64;
-    let measured =
-        Measurement { store, connections, stream_bytes, anonymous_bytes: anonymous_mib << 20, withheld_bytes: 0 };
+    let measured = Measurement {
+        store,
+        connections,
+        stream_bytes,
+        anonymous_bytes: anonymous_mib << 20,
+        ..Measurement::default()
+    };
     budget.record_store(store);
     budget.update(MemoryPlan { limit: 256 << 20 }, &measured);
 }
@@ -233,10 +239,10 @@ fn those_who_hold_most_are_evicted_only_in_danger_and_only_until_the_process_fit
         assert!((&mut overrun).now_or_never().is_none());
         measure(modest.account().budget(), 0, 5, anonymous_mib);
         if overrun.now_or_never().is_some() {
-            accounts.evict();
+            evict(&accounts);
         }
 
-        let is_evicted = |charge: &Charge| charge.account().until_evicted().now_or_never().is_some();
+        let is_evicted = |charge: &Charge| closing(charge.account()) == Some(ClosingReason::Evicted);
         assert_eq!(held.each_ref().map(|charge| u8::from(is_evicted(charge))), expected, "{anonymous_mib} MiB");
         assert!(!is_evicted(&modest));
     }
@@ -253,21 +259,82 @@ fn many_small_holders_are_evicted_too_but_not_for_bytes_that_they_share() {
     assert!(!budget.is_exhausted());
 
     measure(budget, 0, 5_001, 244);
-    accounts.evict();
-    let is_evicted = |charge: &&Charge| charge.account().until_evicted().now_or_never().is_some();
+    evict(&accounts);
+    let is_evicted = |charge: &&Charge| closing(charge.account()).is_some();
     assert_eq!((held.iter().filter(is_evicted).count(), is_evicted(&&idle)), (58, false));
 }
 
 #[test]
-fn idle_connections_are_evicted_only_if_there_are_very_many() {
+fn the_newest_idle_connections_are_evicted_only_if_there_are_very_many() {
     for (connections, evicted) in [(300, 0), (3_000, 128)] {
         let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
         let idle = Vec::from_iter((0..connections).map(|_| accounts.open("10.0.0.1:1".parse().ok())));
         measure(idle[0].budget(), 0, connections, 244);
-        accounts.evict();
-        assert_eq!(idle.iter().filter_map(|account| account.until_evicted().now_or_never()).count(), evicted);
-        assert_eq!(idle[0].must_pause(), evicted > 0);
+        evict(&accounts);
+        assert_eq!(idle.iter().rev().map_while(|account| closing(account)).count(), evicted);
+        assert!(idle.iter().all(|account| closing(account).is_none()));
     }
+}
+
+#[test]
+fn memory_that_an_eviction_has_not_returned_causes_no_further_one() {
+    let budget = budget();
+    for (anonymous_mib, is_overrun) in [(243, true), (243, false), (241, false), (243, true), (100, false), (241, true)]
+    {
+        let overrun = budget.overrun.notified();
+        measure(&budget, 0, 0, anonymous_mib);
+        assert_eq!(overrun.now_or_never().is_some(), is_overrun, "{anonymous_mib} MiB");
+    }
+}
+
+#[test]
+fn a_silent_client_is_evicted_before_a_busy_one_that_holds_more() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let held = [6, 20].map(|mib| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Call, mib * MIB));
+    for _ in 0..2 {
+        accounts.close_stalled(Duration::from_secs(1));
+        held[1].account().record_moved(1);
+    }
+
+    measure(held[0].account().budget(), 0, 2, 241);
+    evict(&accounts);
+    assert_eq!(held.each_ref().map(|charge| closing(charge.account())), [Some(ClosingReason::Evicted), None]);
+}
+
+/// Reads one byte from a client that never stops sending.
+async fn read(account: &Account) {
+    let reading =
+        |context: &mut Context<'_>| account.poll_read(&mut tokio::io::repeat(0), context, &mut ReadBuf::new(&mut [0]));
+    poll_fn(reading).await.expect("it never fails");
+}
+
+#[test]
+fn after_an_overrun_each_thread_reads_again_once_it_has_evicted() {
+    run(async |threads| {
+        let accounts = threads.each_ref().map(|accounts| accounts.open(None));
+        measure(accounts[0].budget(), 0, 2, 241);
+        let reads = accounts.map(|account| tokio::task::spawn_local(async move { read(&account).await }));
+        for (thread, expected) in threads.iter().zip([[false, false], [true, false]]) {
+            settle().await;
+            assert_eq!(reads.each_ref().map(JoinHandle::is_finished), expected);
+            thread.until_overrun().await;
+            thread.evict().await;
+        }
+        settle().await;
+        assert!(reads.iter().all(JoinHandle::is_finished));
+    });
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_thread_that_reads_often_finds_an_overrun_by_itself() {
+    let budget = Arc::new(Budget::new(MemoryPlan { limit: 64 << 20 }, Resident::default(), 2));
+    let account = Accounts::new(&budget, 0, BufferLimits::default()).open(None);
+    let _taken = std::hint::black_box(vec![1_u8; 64 * MIB]);
+
+    // Each thread may fill a quarter of the 57 MiB that seem to be free, and each read counts as a connection's buffers.
+    let reads = (0..1_000).take_while(|_| read(&account).now_or_never().is_some()).count();
+    assert_eq!((reads, budget.overruns()), (306, 1));
 }
 
 #[test]

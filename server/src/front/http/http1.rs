@@ -24,7 +24,7 @@ use crate::limits::{CLOSE_MILLISECONDS_MAX, SEND_BUFFER_BYTES_MAX};
 
 /// Serves one connection until it closes.
 pub async fn serve(context: HttpContext, stream: Stream) {
-    let stream = SharedStream::new(stream, context.config.limits.page_head_time);
+    let stream = SharedStream::new(stream, context.config.limits.page_head_time, Rc::clone(&context.account));
     let context = Rc::new(HttpContext { client: Some(stream.clone()), ..context });
     let upgraded = Rc::new(RefCell::new(None));
     let service = service_fn(|request: Request<Incoming>| {

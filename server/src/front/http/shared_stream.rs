@@ -12,13 +12,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use kvorum_net::stream::Stream;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 use crate::limits::{CLIENT_CHECK_INTERVAL, PROMPT_CLIENT_CHECK_INTERVAL};
+use crate::memory::Account;
 
 /// hyper doubles a connection's buffer whenever a read fills it, and keeps it. Reads of this size stop that at 16 KiB.
-const READ_BYTES_MAX: usize = 16 * 1024 - 1;
+const READ_BYTES_MAX: u64 = 16 * 1024 - 1;
 
 #[derive(Clone)]
 pub struct SharedStream {
@@ -26,6 +27,7 @@ pub struct SharedStream {
     /// When to look next. It runs on after a call, because most calls are short: a timer for each would cost more.
     next_look: Rc<RefCell<Option<Pin<Box<Sleep>>>>>,
     reading: Rc<RefCell<Reading>>,
+    account: Rc<Account>,
     head_time: Duration,
 }
 
@@ -43,9 +45,9 @@ pub type OpenRequest = Rc<()>;
 
 impl SharedStream {
     /// `head_time` limits the time from the first byte of a request until its head is complete.
-    pub fn new(stream: Stream, head_time: Duration) -> Self {
+    pub fn new(stream: Stream, head_time: Duration, account: Rc<Account>) -> Self {
         let reading = Rc::new(RefCell::new(Reading::Rest(Weak::new())));
-        Self { stream: Rc::new(RefCell::new(stream)), next_look: Rc::default(), reading, head_time }
+        Self { stream: Rc::new(RefCell::new(stream)), next_look: Rc::default(), reading, account, head_time }
     }
 
     /// The head of a request is complete.
@@ -83,14 +85,13 @@ impl SharedStream {
 
 impl AsyncRead for SharedStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let mut piece = ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(READ_BYTES_MAX)));
-        let polled = Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, &mut piece);
-        let read_bytes = piece.filled().len();
-        buffer.advance(read_bytes);
+        let stream = &mut *self.stream.borrow_mut();
+        let filled = buffer.filled().len();
+        let polled = self.account.poll_read(&mut stream.take(READ_BYTES_MAX), context, buffer);
 
         let mut reading = self.reading.borrow_mut();
         let is_idle = matches!(&*reading, Reading::Rest(request) if request.strong_count() == 0);
-        if is_idle && read_bytes > 0 {
+        if is_idle && buffer.filled().len() > filled {
             *reading = Reading::Head(Box::pin(tokio::time::sleep(self.head_time)));
         }
         if let Reading::Head(timeout) = &mut *reading

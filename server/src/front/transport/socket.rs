@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::payload;
 use crate::limits::GO_AWAY_MILLISECONDS;
+use crate::memory::Account;
 
 /// The half that h2 owns. Its `poll_flush` does nothing; [`Flusher::poll_flush`] sends the data.
 pub struct GatheringSocket(Rc<RefCell<SocketState>>);
@@ -25,12 +26,13 @@ pub struct Flusher(Rc<RefCell<SocketState>>);
 
 struct SocketState {
     socket: ClientSocket,
+    account: Rc<Account>,
     writes: GatheredWrites,
 }
 
 /// Splits a socket into the half for h2 and the half for the connection's task.
-pub fn gather(socket: ClientSocket) -> (GatheringSocket, Flusher) {
-    let state = Rc::new(RefCell::new(SocketState { socket, writes: GatheredWrites::default() }));
+pub fn gather(socket: ClientSocket, account: Rc<Account>) -> (GatheringSocket, Flusher) {
+    let state = Rc::new(RefCell::new(SocketState { socket, account, writes: GatheredWrites::default() }));
     (GatheringSocket(Rc::clone(&state)), Flusher(state))
 }
 
@@ -106,7 +108,8 @@ impl SocketState {
 
 impl AsyncRead for GatheringSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0.borrow_mut().socket).poll_read(context, buffer)
+        let SocketState { socket, account, .. } = &mut *self.0.borrow_mut();
+        account.poll_read(socket, context, buffer)
     }
 }
 

@@ -3,6 +3,8 @@
 //! The members here see a control group that is only a folder, and the tests watch their anonymous memory. So the tests
 //! need no right to make real groups, and a failure tells how much a member took.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -15,6 +17,7 @@ use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use kvorum_testkit::wait::{until, until_value};
 use kvorum_testkit::{Client, command, http, tools, usage};
+use rustix::process::Signal;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
@@ -193,6 +196,43 @@ async fn a_burst_of_more_writes_than_fit_into_memory_is_served() {
         for result in join_all(clients.iter().cycle().take(150).map(|client| client.try_put(request.clone()))).await {
             result.expect("every put gets its turn");
         }
+    }
+    peak.check();
+}
+
+#[tokio::test]
+async fn a_fleet_that_sends_half_requests_neither_fills_the_memory_nor_delays_a_quiet_client() {
+    let Some((mut member, peak)) = start() else { return };
+    let quiet = member.client();
+    let mut watch = quiet.watch(watch_all()).await;
+    let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
+        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
+    };
+    let connect = |_| {
+        let mut socket = TcpStream::connect(member.url().trim_start_matches("http://")).expect("the member listens");
+        socket
+            .write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, b"")[..]].concat())
+            .expect("it is open");
+        socket.read_exact(&mut [0]).expect("the member sends its settings");
+        socket
+    };
+    let mut fleet = Vec::from_iter((0..1_500).map(connect));
+
+    // A put of 60,000 bytes needs no grant. Its last thousand never come.
+    let headers = b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x01\x01m\x0f\x10\x10application/grpc";
+    let message = [&[0][..], &60_000_u32.to_be_bytes(), &[0; 59_000]].concat();
+    let data = message.chunks(16_384).flat_map(|chunk| frame(0, 0, 1, chunk));
+    let request = Vec::from_iter(frame(1, 4, 1, headers).into_iter().chain(data));
+
+    // The member finds the requests of all clients in its sockets when it continues.
+    member.signal(Signal::STOP);
+    fleet.iter_mut().for_each(|socket| socket.write_all(&request).expect("the system takes it"));
+    member.signal(Signal::CONT);
+    member.until_logged("closed a client connection").await;
+
+    for _ in 0..20 {
+        quiet.put("quiet", vec![b'v'; 8_000]).await;
+        assert_eq!(watch.next().await.events.len(), 1);
     }
     peak.check();
 }
@@ -525,19 +565,27 @@ async fn with_auto_reclaim_three_members_take_a_hundred_times_their_quota() {
 }
 
 #[tokio::test]
-async fn a_write_does_not_time_out_because_it_has_waited_for_a_compaction() {
+async fn a_write_waits_only_until_a_compaction_has_made_room_and_then_has_its_whole_timeout() {
     // A hurried compaction then removes one revision a second, and outlasts the member's timeout of 7 s.
     let slow = ["--compaction-batch-limit=8", "--compaction-sleep-interval=128s"];
-    let flags = [&slow[..], &[FLAGS[0], "--auto-reclaim", "--quota-backend-bytes=1000000"]].concat();
-    let member = Member::start(&tools::server_under_test(), &flags).expect("it starts");
-    for _ in 0..300 {
-        let began = Instant::now();
-        member.client().put("a", vec![b'v'; 25_000]).await;
-        if began.elapsed() >= Duration::from_secs(7) {
-            return;
-        }
+    let flags = [&slow[..], &["--auto-reclaim", "--quota-backend-bytes=4000000"]].concat();
+    let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
+    let mut member = Member::prepare(&tools::server_under_test(), &flags);
+    member.set_disk(&disk);
+    member.restart().expect("the member starts");
+    let client = member.client();
+    while client.status().await.db_size_in_use < 3_950_000 {
+        client.put("a", vec![b'v'; 25_000]).await;
     }
-    panic!("no put had to wait for long");
+
+    disk.stall("wal");
+    let slow_log = async {
+        tokio::time::sleep(Duration::from_millis(6_500)).await;
+        assert!(disk.has_stalled_sync(), "the put has reached the log");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        disk.resume();
+    };
+    tokio::join!(client.put("a", vec![b'v'; 110_000]), slow_log);
 }
 
 #[tokio::test]

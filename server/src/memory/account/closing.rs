@@ -1,0 +1,139 @@
+//! **The holder pays**: a connection is closed if its client has stalled while others wait for its memory, or if it
+//! holds most when the process is about to run out of memory.
+
+use std::cmp::Reverse;
+use std::future::poll_fn;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use super::{Account, Accounts};
+use crate::allocator;
+use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, SMALL_HOLDING_BYTES, STALL_TIME_MAX};
+use crate::memory::Purpose;
+
+/// The decision to close a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Closing {
+    pub reason: ClosingReason,
+    pub held_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClosingReason {
+    Stalled,
+    Evicted,
+}
+
+/// How long a client has hardly sent or read anything while others waited.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Stall {
+    /// [`Account::moved_bytes`] when the stall began.
+    moved_bytes: usize,
+    time: Duration,
+}
+
+impl Accounts {
+    /// Closes the connections that have stalled for [`STALL_TIME_MAX`]. Call it once in each `interval`, and never to
+    /// make up for lost time: while this thread does not run, its clients cannot send or read.
+    pub fn close_stalled(&self, interval: Duration) {
+        self.sweeps.update(|sweeps| sweeps + 1);
+        if self.ledger.budget.is_starved() {
+            self.clients().iter().for_each(|account| account.close_if_stalled(interval));
+        }
+    }
+
+    /// Whether the process is about to run out of memory, and this thread has yet to [evict](Self::evict) for that.
+    #[inline]
+    pub(super) fn is_overrun(&self) -> bool {
+        self.ledger.budget.overruns() != self.handled_overruns.get()
+    }
+
+    /// Completes when the process is about to run out of memory. Then call [`Self::evict`].
+    pub async fn until_overrun(&self) {
+        let overrun = self.ledger.budget.overrun.notified();
+        if !self.is_overrun() {
+            overrun.await;
+        }
+    }
+
+    /// Closes connections, and lets the others read again once those have freed their memory.
+    pub async fn evict(&self) {
+        let overruns = self.ledger.budget.overruns();
+        self.close_holders();
+
+        // The connections end in the next round of the thread's tasks, and their calls in the round after it.
+        tokio::task::yield_now().await;
+        tokio::task::yield_now().await;
+        allocator::return_freed_memory();
+
+        self.handled_overruns.set(overruns);
+        self.paused_readers.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// Each connection thread frees an equal part of the bytes by which the process exceeds its memory ceiling.
+    fn close_holders(&self) {
+        let budget = &self.ledger.budget;
+        let mut holders = self.clients();
+        holders.sort_by_cached_key(|holder| Reverse(holder.eviction_rank()));
+
+        // Connections were accepted while they were idle, but their buffers grow with the first large request.
+        let always_accepted = CONNECTIONS_MIN as usize / budget.reports.len();
+        let connection_bytes = holders.len().saturating_sub(always_accepted) * CONNECTION_BYTES as usize;
+
+        let held = holders.iter().map(|holder| holder.evictable_bytes()).sum::<usize>() + connection_bytes;
+        let part = budget.excess_bytes() / budget.reports.len();
+        let mut excess = part.min(held.saturating_sub(budget.unevicted_bytes()));
+        for holder in holders {
+            if excess == 0 {
+                break;
+            }
+            let held_bytes = holder.evictable_bytes();
+            excess = excess.saturating_sub(held_bytes + connection_bytes.min(CONNECTION_BYTES as usize));
+            holder.close(Closing { reason: ClosingReason::Evicted, held_bytes });
+        }
+    }
+}
+
+impl Account {
+    /// Completes when the connection must be closed. Only the connection's task may wait for this.
+    pub async fn until_closed(&self) -> Closing {
+        poll_fn(|context| {
+            self.connection.borrow_mut().clone_from(context.waker());
+            self.closing.take().map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    fn close(&self, closing: Closing) {
+        self.closing.set(Some(closing));
+        self.connection.borrow().wake_by_ref();
+    }
+
+    fn close_if_stalled(&self, interval: Duration) {
+        let held_bytes = self.held.get()[Purpose::Transfer as usize];
+        let moved_bytes = self.moved_bytes.get();
+        let stall = self.stall.get();
+
+        if held_bytes <= SMALL_HOLDING_BYTES || moved_bytes.wrapping_sub(stall.moved_bytes) >= held_bytes / 16 {
+            self.stall.set(Stall { moved_bytes, time: Duration::ZERO });
+        } else if stall.time < STALL_TIME_MAX {
+            self.stall.set(Stall { time: stall.time + interval, ..stall });
+        } else {
+            self.close(Closing { reason: ClosingReason::Stalled, held_bytes });
+        }
+    }
+
+    /// Silent clients that hold memory are evicted first, then those that hold most, and last the newest of the rest.
+    fn eviction_rank(&self) -> (bool, usize, u64) {
+        let [call, transfer, ..] = self.held.get();
+        let bytes = self.evictable_bytes();
+        let is_silent = self.all.sweeps.get() > self.moved_at_sweep.get() + 1;
+        (is_silent && call + transfer > SMALL_HOLDING_BYTES, bytes.max(SMALL_HOLDING_BYTES), self.number)
+    }
+
+    /// The most memory that closing the connection would free. That excludes calls which the member is executing.
+    fn evictable_bytes(&self) -> usize {
+        let [call, transfer, _served, _log, stream] = self.held.get();
+        call + transfer + stream + self.unread_event_bytes.get()
+    }
+}
