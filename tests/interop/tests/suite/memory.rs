@@ -201,7 +201,7 @@ async fn a_burst_of_more_writes_than_fit_into_memory_is_served() {
 }
 
 #[tokio::test]
-async fn a_fleet_that_sends_half_requests_neither_fills_the_memory_nor_delays_a_quiet_client() {
+async fn a_fleet_that_sends_half_requests_neither_fills_the_memory_nor_ends_a_quiet_client() {
     let Some((mut member, peak)) = start() else { return };
     let quiet = member.client();
     let mut watch = quiet.watch(watch_all()).await;
@@ -566,18 +566,22 @@ async fn with_auto_reclaim_three_members_take_a_hundred_times_their_quota() {
 
 #[tokio::test]
 async fn a_write_waits_only_until_a_compaction_has_made_room_and_then_has_its_whole_timeout() {
-    // A hurried compaction then removes one revision a second, and outlasts the member's timeout of 7 s.
-    let slow = ["--compaction-batch-limit=8", "--compaction-sleep-interval=128s"];
-    let flags = [&slow[..], &["--auto-reclaim", "--quota-backend-bytes=4000000"]].concat();
+    // A hurried compaction then frees 100 KB a second, and outlasts the member's timeout of 7 s.
+    let slow = ["--compaction-batch-limit=8", "--compaction-sleep-interval=32s"];
+    let flags = [&slow[..], &["--auto-reclaim", "--quota-backend-bytes=4000000", "--backend-batch-limit=1"]].concat();
     let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
     let mut member = Member::prepare(&tools::server_under_test(), &flags);
     member.set_disk(&disk);
     member.restart().expect("the member starts");
     let client = member.client();
-    while client.status().await.db_size_in_use < 3_950_000 {
+    let room = async || 4_000_000 - client.status().await.db_size_in_use;
+    while room().await > 100_000 {
         client.put("a", vec![b'v'; 25_000]).await;
     }
+    let has_begun = async || Some(room().await).filter(|room| *room > 150_000).ok_or("nothing is freed");
+    let room = until("the compaction frees space", has_begun).await as usize;
 
+    // The put waits 2.5 s for room, and then 5 s for the log.
     disk.stall("wal");
     let slow_log = async {
         tokio::time::sleep(Duration::from_millis(6_500)).await;
@@ -585,7 +589,7 @@ async fn a_write_waits_only_until_a_compaction_has_made_room_and_then_has_its_wh
         tokio::time::sleep(Duration::from_secs(1)).await;
         disk.resume();
     };
-    tokio::join!(client.put("a", vec![b'v'; 110_000]), slow_log);
+    tokio::join!(client.put("a", vec![b'v'; room + 250_000]), slow_log);
 }
 
 #[tokio::test]
