@@ -89,7 +89,7 @@ impl Accounts {
             held: Counts::default(),
             unread_event_bytes: Cell::default(),
             moved_bytes: Cell::default(),
-            moved_at_sweep: self.sweeps.clone(),
+            active_at_sweep: self.sweeps.clone(),
             paused_streams: Cell::default(),
             stall: Cell::default(),
             closing: Cell::default(),
@@ -168,8 +168,8 @@ pub struct Account {
     unread_event_bytes: Cell<usize>,
     /// How much the client has sent of large requests, and read of replies.
     moved_bytes: Cell<usize>,
-    /// The value of [`Accounts::sweeps`] when `moved_bytes` last grew.
-    moved_at_sweep: Cell<u64>,
+    /// The value of [`Accounts::sweeps`] when the client last sent or read anything.
+    active_at_sweep: Cell<u64>,
     /// The requests that are not read because they wait for a grant.
     paused_streams: Cell<u32>,
     stall: Cell<Stall>,
@@ -266,7 +266,7 @@ impl Account {
     pub fn record_moved(&self, bytes: usize) {
         if bytes > 0 {
             self.moved_bytes.update(|moved| moved.wrapping_add(bytes));
-            self.moved_at_sweep.set(self.all.sweeps.get());
+            self.active_at_sweep.set(self.all.sweeps.get());
         }
     }
 

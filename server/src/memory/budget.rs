@@ -194,6 +194,8 @@ impl Budget {
         let used = (anonymous_bytes + self.socket_bytes.load(Relaxed)).saturating_sub(self.value_bytes.load(Relaxed));
         let plan = self.plan();
         let step = plan.reserve() / 100;
+
+        // The threads together may fill half of what is free, before they look again.
         let free = danger(plan).saturating_sub(used).max(2 * step);
         self.unmeasured_bytes_max.store(free as usize / 2 / self.reports.len(), Relaxed);
 

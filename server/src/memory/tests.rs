@@ -332,7 +332,7 @@ fn a_thread_that_reads_often_finds_an_overrun_by_itself() {
     let account = Accounts::new(&budget, 0, BufferLimits::default()).open(None);
     let _taken = std::hint::black_box(vec![1_u8; 64 * MIB]);
 
-    // Each thread may fill a quarter of the 57 MiB that seem to be free, and each read counts as a connection's buffers.
+    // Each thread may fill a quarter of the 57 MiB that seem to be free. Each read counts as a connection.
     let reads = (0..1_000).take_while(|_| read(&account).now_or_never().is_some()).count();
     assert_eq!((reads, budget.overruns()), (306, 1));
 }

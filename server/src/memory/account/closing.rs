@@ -127,7 +127,7 @@ impl Account {
     fn eviction_rank(&self) -> (bool, usize, u64) {
         let [call, transfer, ..] = self.held.get();
         let bytes = self.evictable_bytes();
-        let is_silent = self.all.sweeps.get() > self.moved_at_sweep.get() + 1;
+        let is_silent = self.all.sweeps.get() > self.active_at_sweep.get() + 1;
         (is_silent && call + transfer > SMALL_HOLDING_BYTES, bytes.max(SMALL_HOLDING_BYTES), self.number)
     }
 

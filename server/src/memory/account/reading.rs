@@ -36,6 +36,8 @@ impl Account {
 
     #[inline]
     fn record_read(&self, bytes: usize) {
+        self.active_at_sweep.set(self.all.sweeps.get());
+
         // Even a short read can enlarge the connection's buffers.
         let unmeasured_bytes = self.all.unmeasured_bytes.get() + bytes + CONNECTION_BYTES as usize;
         if unmeasured_bytes < self.budget().unmeasured_bytes_max() {
