@@ -42,21 +42,29 @@ pub async fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer
 /// Compacts, as far as this member may, until a write of this cost fits. Returns whether it does.
 pub async fn make_room(core: &Core, cost: u64) -> bool {
     let can_fit = core.config.store.quota_backend_bytes.is_none_or(|quota| cost < quota);
-    let is_short = || !core.has_room(cost) && (core.config.store.auto_reclaim || core.is_index_full());
-    let compacting = async { while can_fit && is_short() && compact_if(core, is_short).await {} };
+    let may_compact = || can_fit && (core.config.store.auto_reclaim || core.is_index_full());
+    let compacting = async {
+        while !core.has_room(cost) {
+            if !may_compact() || !compact_if(core, || !core.has_room(cost) && may_compact()).await {
+                return core.has_room(cost);
+            }
+        }
+        true
+    };
 
     // A compaction frees room long before it ends.
-    let has_room = async {
-        while is_short() {
+    let room_appears = async {
+        while !core.has_room(cost) {
             core.quota_alarm.room_measured.notified().await;
         }
     };
+
+    // Room that was seen is not checked again: if other writes have just taken it, that is no reason for an alarm.
     tokio::select! {
-        () = compacting => {}
-        () = has_room => {}
-        () = tokio::time::sleep(core.config.request_timeout) => {}
+        has_room = compacting => has_room,
+        () = room_appears => true,
+        () = tokio::time::sleep(core.config.request_timeout) => core.has_room(cost),
     }
-    core.has_room(cost)
 }
 
 /// Raises the alarm when writes through other members have filled this voter. Without `--auto-reclaim`, the store
