@@ -180,6 +180,8 @@ async fn a_cluster_is_downgraded_to_etcd_3_6() {
         cluster.promote(joined, 0).await;
         cluster.remove(0, joined).await;
     }
+    // The last removal may have been the leader's.
+    cluster.leader().await;
     load(&cluster, "all members are etcd 3.6", 23, operations() / 5).await;
 }
 
