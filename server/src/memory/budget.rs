@@ -123,8 +123,8 @@ pub struct Budget {
     connections_max: AtomicU64,
     /// The memory limit for all calls, including waiting ones: their present use, plus the room below [`ceiling`].
     calls_max: AtomicUsize,
-    /// The part of `calls_max` that the plan leaves to calls. Grants, sorts and unread events have shares of it.
-    capacity: AtomicUsize,
+    /// What the plan leaves to calls.
+    planned_for_calls: AtomicUsize,
     /// The memory limit for streams and watchers: their present use, plus the room below [`lasting_ceiling`].
     streams_max: AtomicUsize,
     is_exhausted: AtomicBool,
@@ -169,7 +169,7 @@ impl Budget {
 
         let calls_max = share(call_bytes, ceiling(plan));
         self.calls_max.store(calls_max as usize, Relaxed);
-        self.capacity.store(plan.calls(measured.fixed_bytes() + store.value_bytes).min(calls_max) as usize, Relaxed);
+        self.planned_for_calls.store(plan.calls(measured.fixed_bytes() + store.value_bytes) as usize, Relaxed);
 
         // Calls give way to what stays, so a flood of them does not keep connections and watches out.
         let lasting_ceiling = (lasting_ceiling(plan) + call_bytes).min(ceiling(plan));
@@ -260,8 +260,15 @@ impl Budget {
         self.connections_max.load(Relaxed)
     }
 
+    /// What both the plan and the measurement leave to calls. Grants and unread events have shares of it.
     pub fn capacity(&self) -> usize {
-        self.capacity.load(Relaxed)
+        self.planned_for_calls.load(Relaxed).min(self.calls_max.load(Relaxed))
+    }
+
+    /// What sorts and other calls may hold together, if they may have so many fifths of the plan's share. A sort cannot
+    /// wait, and the measurement includes freed memory that it would reuse. So the measurement is only a last limit.
+    pub fn sorting_bytes_max(&self, fifths: usize) -> usize {
+        (self.planned_for_calls.load(Relaxed) / 5 * fifths).min(self.calls_max.load(Relaxed))
     }
 
     pub fn call_bytes(&self) -> usize {
