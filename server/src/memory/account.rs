@@ -4,8 +4,8 @@
 //! flood gets two thirds of a pool, and ten floods leave a twentieth free, so a quiet client finds room at once. Only
 //! when very many connections want one large item each does the pool run out, and they take turns.
 //!
-//! A call is refused only if even waiting would take too much memory. Some memory is taken without asking
-//! ([`reading`]), so it may have to be taken back ([`closing`]).
+//! A call is refused only if even waiting would take too much memory. Small requests need no grant, so
+//! [`reading`] checks whether they fill the process, and [`closing`] frees memory by closing connections.
 
 mod closing;
 mod reading;
@@ -39,7 +39,7 @@ pub struct Accounts {
     /// For each pool, whether the call whose turn it is waits for what other connections hold.
     is_starved: [Cell<bool>; 2],
     changed: Notify,
-    /// The most memory that the reads of this thread may have taken since it last measured the process.
+    /// An upper estimate of the memory that this thread's socket reads have taken since it last measured the process.
     unmeasured_bytes: Cell<usize>,
     /// The value of [`Budget::overruns`] up to which this thread has evicted connections.
     handled_overruns: Cell<u64>,

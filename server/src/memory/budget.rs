@@ -260,7 +260,8 @@ impl Budget {
         self.connections_max.load(Relaxed)
     }
 
-    /// What both the plan and the measurement leave to calls. Grants and unread events have shares of it.
+    /// The memory for client calls: their planned share, or less if the process would exceed its memory ceiling. Grants
+    /// and unread watch events get fractions of it.
     pub fn capacity(&self) -> usize {
         self.planned_for_calls.load(Relaxed).min(self.calls_max.load(Relaxed))
     }
@@ -280,7 +281,7 @@ impl Budget {
         self.calls_max.load(Relaxed).saturating_sub(self.call_bytes())
     }
 
-    /// The bytes by which the process exceeded its ceiling at the last overrun.
+    /// The bytes by which the process exceeded its memory ceiling when it was last about to run out of memory.
     pub(super) fn excess_bytes(&self) -> usize {
         self.overrun_at_bytes.load(Relaxed).saturating_sub(ceiling(self.plan())) as usize
     }
@@ -291,7 +292,7 @@ impl Budget {
         self.overruns.load(Relaxed)
     }
 
-    /// How much memory the reads of each thread may take before it measures the process.
+    /// How much memory a connection thread's socket reads may take before that thread measures the process again.
     #[inline]
     pub(super) fn unmeasured_bytes_max(&self) -> usize {
         self.unmeasured_bytes_max.load(Relaxed)

@@ -11,7 +11,7 @@ use crate::allocator;
 use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, SMALL_HOLDING_BYTES, STALL_TIME_MAX};
 use crate::memory::Purpose;
 
-/// The decision to close a connection.
+/// Why the member closes a client connection, and how much memory that connection holds.
 #[derive(Clone, Copy, Debug)]
 pub struct Closing {
     pub reason: ClosingReason,
@@ -95,7 +95,8 @@ impl Accounts {
 }
 
 impl Account {
-    /// Completes when the connection must be closed. Only the connection's task may wait for this.
+    /// Completes when the member closes this client connection to free memory. Only the task that serves the connection
+    /// may wait for this, because only one waker is stored.
     pub async fn until_closed(&self) -> Closing {
         poll_fn(|context| {
             self.connection.borrow_mut().clone_from(context.waker());

@@ -1,4 +1,4 @@
-//! Watches the memory that clients fill by sending unasked.
+//! Keeps requests that need no memory grant from filling the process.
 //!
 //! If thousands of clients send at once, one round of a thread's tasks reads hundreds of megabytes, before the member
 //! measures its memory again. So a thread measures the process itself once it has read much. After an overrun, it reads
@@ -38,7 +38,7 @@ impl Account {
     fn record_read(&self, bytes: usize) {
         self.active_at_sweep.set(self.all.sweeps.get());
 
-        // Even a short read can enlarge the connection's buffers.
+        // Reading even a few bytes from the socket can make h2 or hyper enlarge the connection's buffers.
         let unmeasured_bytes = self.all.unmeasured_bytes.get() + bytes + CONNECTION_BYTES as usize;
         if unmeasured_bytes < self.budget().unmeasured_bytes_max() {
             return self.all.unmeasured_bytes.set(unmeasured_bytes);
