@@ -1,5 +1,9 @@
 //! A queue in which clients take turns, and the connections of each client. A flood of one client then delays another
 //! by one item, however many connections the flood has.
+//!
+//! Clients behind a proxy share an address, so a quiet connection must also pass a thousand busy ones of its own
+//! client. As in FQ-CoDel (RFC 8290), a connection keeps its place for one round after its last item. One that had no
+//! place is a *newcomer*, and does not wait for the round. Newcomers get every second turn, so they starve nobody.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -41,82 +45,111 @@ impl<Client: Clone + Ord, T> FairQueue<Client, T> {
 
     /// Offers each connection's oldest item to `choose`, in turn, and returns the first that it takes.
     pub fn take(&mut self, mut choose: impl FnMut(&T) -> Choice) -> Option<T> {
-        for _ in 0..self.clients.order.len() {
-            let connections = self.clients.current()?;
-            for _ in 0..connections.order.len() {
-                match choose(connections.current()?.front()?) {
-                    Choice::Take => return self.end_turn(VecDeque::pop_front),
-                    Choice::Skip => connections.order.rotate_left(1),
-                    Choice::Wait => return None,
-                }
-            }
-            self.clients.order.rotate_left(1);
-        }
-        None
+        self.take_from(|connections| {
+            connections.offer(|items| match items.front().map(&mut choose) {
+                Some(Choice::Skip) => Turn::Skipped,
+                Some(Choice::Wait) => Turn::Kept,
+                Some(Choice::Take) | None => items.pop_front().map_or(Turn::Idle, Turn::Used),
+            })
+        })
     }
 
     /// Takes the item that is last in line among those of the client whose turn it is.
     pub fn take_last(&mut self) -> Option<T> {
-        self.clients.current()?.order.rotate_right(1);
-        self.end_turn(VecDeque::pop_back)
+        self.take_from(|Rotation { regulars, newcomers, values, .. }| {
+            let mut newest_first = regulars.iter().chain(&*newcomers).rev();
+            newest_first.find_map(|connection| values.get_mut(connection)?.pop_back()).map_or(Turn::Idle, Turn::Used)
+        })
     }
 
-    /// Removes the items that `keep` rejects.
+    /// Removes the items that `keep` rejects. A connection that loses all its items loses its place too.
     pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
         self.len = 0;
         self.clients.retain(|connections| {
             connections.retain(|items| {
+                let was_idle = items.is_empty();
                 items.retain(&mut keep);
                 self.len += items.len();
-                !items.is_empty()
+                was_idle || !items.is_empty()
             });
-            !connections.order.is_empty()
+            !connections.values.is_empty()
         });
     }
 
-    fn end_turn(&mut self, pop: fn(&mut VecDeque<T>) -> Option<T>) -> Option<T> {
-        let connections = self.clients.current()?;
-        let item = pop(connections.current()?);
-        connections.advance(VecDeque::is_empty);
-        self.clients.advance(|connections| connections.order.is_empty());
+    fn take_from(&mut self, take: impl FnMut(&mut Rotation<usize, VecDeque<T>>) -> Turn<T>) -> Option<T> {
+        let Turn::Used(item) = self.clients.offer(take) else { return None };
         self.len -= 1;
-        item
+        if self.is_empty() {
+            *self = Self::default();
+        }
+        Some(item)
     }
+}
+
+/// What a client or a connection did with its turn.
+enum Turn<T> {
+    Used(T),
+    Skipped,
+    Kept,
+    /// It has no item, and loses its place.
+    Idle,
 }
 
 /// Values that take turns.
 struct Rotation<K, V> {
-    order: VecDeque<K>,
+    regulars: VecDeque<K>,
+    newcomers: VecDeque<K>,
+    /// Whether the last turn went to a newcomer ahead of the regulars.
+    were_regulars_passed: bool,
     values: BTreeMap<K, V>,
 }
 
 impl<K, V> Default for Rotation<K, V> {
     fn default() -> Self {
-        Self { order: VecDeque::new(), values: BTreeMap::new() }
+        let (regulars, newcomers, values) = Default::default();
+        Self { regulars, newcomers, were_regulars_passed: false, values }
     }
 }
 
 impl<K: Clone + Ord, V: Default> Rotation<K, V> {
     fn join(&mut self, key: K) -> &mut V {
         self.values.entry(key).or_insert_with_key(|key| {
-            self.order.push_back(key.clone());
+            self.newcomers.push_back(key.clone());
             V::default()
         })
     }
 
-    fn current(&mut self) -> Option<&mut V> {
-        self.values.get_mut(self.order.front()?)
-    }
+    /// Offers the turn to each value once, until one uses or keeps it.
+    fn offer<T>(&mut self, mut take: impl FnMut(&mut V) -> Turn<T>) -> Turn<T> {
+        for _ in 0..self.values.len() {
+            let is_newcomer = self.regulars.is_empty() || !(self.were_regulars_passed || self.newcomers.is_empty());
+            let line = if is_newcomer { &mut self.newcomers } else { &mut self.regulars };
+            let key = line.pop_front().expect("each value has a place");
 
-    /// Moves the current value to the end, or removes it.
-    fn advance(&mut self, is_done: impl FnOnce(&V) -> bool) {
-        let Some(key) = self.order.pop_front() else { return };
-        if is_done(&self.values[&key]) { drop(self.values.remove(&key)) } else { self.order.push_back(key) }
+            match take(self.values.get_mut(&key).expect("each place has a value")) {
+                Turn::Used(item) => {
+                    self.were_regulars_passed = is_newcomer && !self.regulars.is_empty();
+                    self.regulars.push_back(key);
+                    return Turn::Used(item);
+                }
+                Turn::Kept => {
+                    line.push_front(key);
+                    return Turn::Kept;
+                }
+                Turn::Skipped => {
+                    self.were_regulars_passed = false;
+                    self.regulars.push_back(key);
+                }
+                Turn::Idle => drop(self.values.remove(&key)),
+            }
+        }
+        if self.values.is_empty() { Turn::Idle } else { Turn::Skipped }
     }
 
     fn retain(&mut self, mut keep: impl FnMut(&mut V) -> bool) {
         self.values.retain(|_, value| keep(value));
-        self.order.retain(|key| self.values.contains_key(key));
+        self.regulars.retain(|key| self.values.contains_key(key));
+        self.newcomers.retain(|key| self.values.contains_key(key));
     }
 }
 
@@ -146,6 +179,49 @@ mod tests {
         assert_eq!(queue.take(|_| Choice::Skip), None);
         assert_eq!(queue.take(|item| if *item == 111 { Choice::Skip } else { Choice::Wait }), None);
         assert_eq!(rest(&mut queue), [121, 211, 111, 212, 122, 112]);
+    }
+
+    /// Serves one item, whose connection sends its next one at once.
+    fn serve_and_repeat(queue: &mut FairQueue<usize, usize>) -> usize {
+        let connection = queue.take(|_| Choice::Take).expect("an item");
+        queue.retain(|_| true);
+        queue.push(0, connection, connection);
+        connection
+    }
+
+    /// A hundred connections of one client, each of which has had some turns.
+    fn flood() -> FairQueue<usize, usize> {
+        let mut queue = FairQueue::default();
+        (0..100).for_each(|connection| queue.push(0, connection, connection));
+        for _ in 0..300 {
+            serve_and_repeat(&mut queue);
+        }
+        queue
+    }
+
+    #[test]
+    fn a_quiet_connection_passes_the_busy_ones_of_its_client_once_a_round() {
+        let mut queue = flood();
+        queue.push(0, 777, 777);
+        let turns = Vec::from_iter((0..203).filter(|_| serve_and_repeat(&mut queue) == 777));
+        assert_eq!(turns, [0, 101, 202]);
+    }
+
+    #[test]
+    fn a_flood_of_new_connections_gets_only_every_second_turn() {
+        let mut queue = flood();
+        (1_000..2_000).for_each(|connection| queue.push(0, connection, connection));
+        assert_eq!(rest(&mut queue)[..200].iter().filter(|connection| **connection < 100).count(), 100);
+    }
+
+    #[test]
+    fn every_connection_is_offered_its_turn_however_many_are_skipped() {
+        for wanted in [0, 99, 1_001, 1_999] {
+            let mut queue = flood();
+            (1_000..2_000).for_each(|connection| queue.push(0, connection, connection));
+            serve_and_repeat(&mut queue);
+            assert_eq!(queue.take(|item| if *item == wanted { Choice::Take } else { Choice::Skip }), Some(wanted));
+        }
     }
 
     #[test]
