@@ -4,6 +4,7 @@
 //! - [`account`] counts what one connection holds, and decides whether it may take more.
 //! - [`ledger`] belongs to one connection thread. It passes the thread's totals on in blocks, so that a small call
 //!   touches no shared counter.
+//! - [`turns`] limits work whose memory is not known in advance.
 //! - [`stranded`] estimates the freed memory that the allocator cannot return.
 
 mod account;
@@ -12,7 +13,9 @@ mod ledger;
 mod stranded;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 pub use account::{Account, Accounts, Charge, Closing, ClosingReason, Grant};
 pub use budget::{Budget, Measurement, Pool, Purpose, danger};
 pub use stranded::Stranded;
+pub use turns::{Turn, Turns};

@@ -48,7 +48,7 @@ pub struct Accounts {
     /// Counts the calls of [`Self::close_stalled`].
     sweeps: Cell<u64>,
     open: RefCell<Slab<Weak<Account>>>,
-    opened_count: Cell<u64>,
+    opened_count: Cell<usize>,
 }
 
 struct Waiter {
@@ -159,7 +159,7 @@ pub struct Account {
     /// The key of this account in [`Accounts::open`].
     place: usize,
     /// Newer connections of the thread have higher numbers.
-    number: u64,
+    pub(super) number: usize,
     client: Option<SocketAddr>,
     /// How much of a request the client may send without a grant.
     pub stream_window: u32,
@@ -213,8 +213,7 @@ impl Account {
 
         let (grant, granted) = oneshot::channel();
         let waiter = Waiter { account: Rc::downgrade(self), bytes, grant };
-        let address = self.client.map(|client| client.ip());
-        self.all.queues.borrow_mut()[pool as usize].push(address, Rc::as_ptr(self).addr(), waiter);
+        self.all.queues.borrow_mut()[pool as usize].push(self.address(), self.number, waiter);
         self.all.changed.notify_one();
         Grant::Awaited { granted, _call: self.charge(Purpose::Call, WAITING_CALL_BYTES) }
     }
@@ -255,6 +254,10 @@ impl Account {
             _ => connection_bytes_floor.min(LARGE_MESSAGE_BYTES_MIN),
         };
         self.bytes() >= cap
+    }
+
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        self.client.map(|client| client.ip())
     }
 
     pub fn budget(&self) -> &Budget {

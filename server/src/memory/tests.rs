@@ -96,6 +96,24 @@ fn a_flood_of_one_size_lets_smaller_calls_pass() {
 }
 
 #[test]
+fn a_range_passes_those_of_another_connection_and_no_turn_is_lost() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let [flood, quiet] = [(); 2].map(|()| accounts.open(None));
+    let turns = Turns::new(1);
+    let running = turns.try_take();
+    let mut waiting = Vec::from([&flood, &flood, &flood, &quiet].map(|account| Box::pin(turns.take(account))));
+    assert!(waiting.iter_mut().all(|call| call.now_or_never().is_none()));
+
+    drop(running);
+    for next in [0, 2] {
+        assert!(waiting.remove(next).now_or_never().is_some());
+    }
+
+    drop(waiting);
+    assert_eq!([turns.try_take(), turns.try_take()].map(|turn| turn.is_some()), [true, false]);
+}
+
+#[test]
 fn grants_follow_the_measured_memory_and_the_limit() {
     run(async |[accounts, _]| {
         let account = accounts.open(None);

@@ -14,7 +14,6 @@ use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity, fa
 use kvorum_telemetry::audit::{Audit, Requester};
 use kvorum_telemetry::metrics::{GrpcCode, RequestDurations};
 use kvorum_watch::WatchHub;
-use tokio::sync::Semaphore;
 
 use super::ended_call::EndedCall;
 use crate::front::transport::{
@@ -22,7 +21,7 @@ use crate::front::transport::{
 };
 use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, NAMED_WATCHERS_MIN};
 use crate::member::core::Core;
-use crate::memory::{Charge, Purpose};
+use crate::memory::{Charge, Purpose, Turns};
 
 pub struct Replies {
     pub(super) core: Arc<Core>,
@@ -31,17 +30,17 @@ pub struct Replies {
     durations: Arc<RequestDurations>,
     activity: RefCell<ThreadActivity>,
     /// Limits how many replies of several slices are built at the same time.
-    pub long_turns: Arc<Semaphore>,
+    pub long_turns: Rc<Turns>,
     /// Limits how many replies read their first slice from the backend at the same time.
-    pub first_turns: Semaphore,
+    pub first_turns: Rc<Turns>,
 }
 
 impl Replies {
     pub fn new(core: Arc<Core>, worker: usize) -> Self {
         let durations = core.metrics.durations.for_thread();
         let activity = RefCell::new(ThreadActivity::new(worker as u64));
-        let long_turns = Arc::new(Semaphore::new(LONG_RANGES_PER_THREAD));
-        Self { core, worker, durations, activity, long_turns, first_turns: Semaphore::new(LONG_RANGES_PER_THREAD) }
+        let long_turns = Turns::new(LONG_RANGES_PER_THREAD);
+        Self { core, worker, durations, activity, long_turns, first_turns: Turns::new(LONG_RANGES_PER_THREAD) }
     }
 
     /// Answers a unary call.

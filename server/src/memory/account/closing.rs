@@ -125,7 +125,7 @@ impl Account {
     }
 
     /// Silent clients that hold memory are evicted first, then those that hold most, and last the newest of the rest.
-    fn eviction_rank(&self) -> (bool, usize, u64) {
+    fn eviction_rank(&self) -> (bool, usize, usize) {
         let [call, transfer, ..] = self.held.get();
         let bytes = self.evictable_bytes();
         let is_silent = self.all.sweeps.get() > self.active_at_sweep.get() + 1;

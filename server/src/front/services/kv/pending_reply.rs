@@ -5,13 +5,12 @@
 use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_store::{PendingReply, Progress, ReplyPieces};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::store_reply::{ReplyOwner, StoreReply, break_off};
 use crate::front::thread::{on_reader_pool, timed_read};
 use crate::front::transport::{Status, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
-use crate::memory::Charge;
+use crate::memory::{Charge, Turn};
 
 /// Reads and sends a reply: a short one immediately, others in their own task.
 pub fn answer(reply: StoreReply, mut pending: PendingReply) {
@@ -57,22 +56,17 @@ pub fn answer_later(reply: StoreReply, pending: PendingReply, progress: Progress
 }
 
 async fn finish(reply: StoreReply, pending: PendingReply, progress: Progress, held: [Charge; 2]) {
-    let permit = reply.turn().await;
+    let turn = reply.turn().await;
     // Its own bytes are no reason to refuse a reply.
     drop(held);
     if reply.is_overloaded() {
         return reply.fail(EtcdError::RequestTooManyRequests.into());
     }
-    read_and_send(reply, pending, progress, permit).await;
+    read_and_send(reply, pending, progress, turn).await;
 }
 
 /// Finishes a reply that has its turn to be read.
-pub async fn read_and_send(
-    mut reply: StoreReply,
-    pending: PendingReply,
-    progress: Progress,
-    permit: OwnedSemaphorePermit,
-) {
+pub async fn read_and_send(mut reply: StoreReply, pending: PendingReply, progress: Progress, turn: Turn) {
     let mut pending = match read(&mut reply, pending, progress).await {
         Ok(Some(pending)) => pending,
         Ok(None) => return,
@@ -83,7 +77,7 @@ pub async fn read_and_send(
     }
     let _sort = reply.count(pending.held_bytes() - pending.kept_bytes());
     let kept_bytes = pending.kept_bytes();
-    drop(permit);
+    drop(turn);
     let revision = pending.revision();
     match pending.into_short_reply() {
         Ok(short) => reply.send(revision, &short),

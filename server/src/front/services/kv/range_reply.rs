@@ -1,37 +1,34 @@
 //! Reads a range and sends its reply: a short one immediately, a long one in slices.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_store::{PendingReply, Progress, RangeCursor, RangeMeasurement, RangeReply};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::pending_reply;
 use super::store_reply::{StoreReply, break_off};
 use crate::front::thread::{StreamedCall, on_reader_pool, read_status, timed_read};
 use crate::front::transport::{HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
 use crate::limits::{BACKEND_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES};
-use crate::memory::Charge;
+use crate::memory::{Charge, Turn};
 
 pub fn answer(reply: StoreReply, request: &RangeRequest) {
     let cursor = match reply.context.core.reader.range(request) {
         Ok(cursor) => cursor,
         Err(error) => return reply.fail_to_read(&error),
     };
-    // A sorted reply is completely in memory before its first slice is sent, so it needs a permit from the start.
+    // A sorted reply is completely in memory before its first slice is sent, so it needs a turn from the start.
     if request.range_end.is_empty() || is_in_key_order(request) {
         return advance(reply, request, cursor, None);
     }
-    if let Ok(permit) = Arc::clone(&reply.context.replies.long_turns).try_acquire_owned() {
-        return advance(reply, request, cursor, Some(permit));
+    if let Some(turn) = reply.context.replies.long_turns.try_take() {
+        return advance(reply, request, cursor, Some(turn));
     }
     let request = request.clone();
     tokio::task::spawn_local(async move {
-        let permit = reply.turn().await;
-        advance(reply, &request, cursor, Some(permit));
+        let turn = reply.turn().await;
+        advance(reply, &request, cursor, Some(turn));
     });
 }
 
@@ -41,16 +38,16 @@ pub fn is_in_key_order(request: &RangeRequest) -> bool {
         || (request.sort_target == i32::from(SortTarget::Key) && request.sort_order == i32::from(SortOrder::Ascend))
 }
 
-fn advance(reply: StoreReply, request: &RangeRequest, mut cursor: RangeCursor, permit: Option<OwnedSemaphorePermit>) {
+fn advance(reply: StoreReply, request: &RangeRequest, mut cursor: RangeCursor, turn: Option<Turn>) {
     if reply.is_overloaded() {
         return reply.fail(EtcdError::RequestTooManyRequests.into());
     }
     match cursor.advance(RANGE_SLICE_BYTES) {
-        Ok(Progress::NeedsBackend) if permit.is_none() && reply.has_room(cursor.encoded_len()) => {
+        Ok(Progress::NeedsBackend) if turn.is_none() && reply.has_room(cursor.encoded_len()) => {
             let held = reply.count_first_slice(cursor.encoded_len());
             tokio::task::spawn_local(advance_with_backend(reply, request.clone(), cursor, held));
         }
-        Ok(progress) => continue_after_first_slice(reply, request, cursor, progress, permit),
+        Ok(progress) => continue_after_first_slice(reply, request, cursor, progress, turn),
         Err(error) => reply.fail_to_read(&error),
     }
 }
@@ -77,7 +74,7 @@ fn continue_after_first_slice(
     request: &RangeRequest,
     cursor: RangeCursor,
     progress: Progress,
-    permit: Option<OwnedSemaphorePermit>,
+    turn: Option<Turn>,
 ) {
     if !reply.has_room(cursor.encoded_len()) {
         answer_in_turn(reply, request.clone());
@@ -85,7 +82,7 @@ fn continue_after_first_slice(
         reply.send_range(Vec::new(), cursor.finish());
     } else {
         let first_slice = reply.count_first_slice(cursor.encoded_len() + cursor.sort_peak_bytes());
-        tokio::task::spawn_local(finish(reply, request.clone(), cursor, progress, permit, first_slice));
+        tokio::task::spawn_local(finish(reply, request.clone(), cursor, progress, turn, first_slice));
     }
 }
 
@@ -103,20 +100,20 @@ async fn finish(
     request: RangeRequest,
     cursor: RangeCursor,
     progress: Progress,
-    permit: Option<OwnedSemaphorePermit>,
+    turn: Option<Turn>,
     first_slice: [Charge; 2],
 ) {
     // A waiting range holds only one slice in memory. If all ran at once, each would hold most of its reply, and one
     // round of slices would take seconds.
-    let permit = match permit {
-        Some(permit) => permit,
+    let turn = match turn {
+        Some(turn) => turn,
         None => reply.turn().await,
     };
 
     if let (Progress::More, Some(rest)) = (progress, cursor.measure_rest())
         && let Some(rest_bytes) = measure(&mut reply, rest).await
     {
-        drop((permit, first_slice));
+        drop((turn, first_slice));
         return stream(reply, cursor, rest_bytes).await;
     }
 
@@ -126,7 +123,7 @@ async fn finish(
         Ok(Collected::Whole(pieces, last)) => reply.send_range(pieces.into_iter().map(Bytes::from).collect(), last),
         Ok(Collected::TooLong(pieces, cursor)) => {
             let pending = PendingReply::of_range(cursor, pieces, request);
-            pending_reply::read_and_send(reply, pending, Progress::More, permit).await;
+            pending_reply::read_and_send(reply, pending, Progress::More, turn).await;
         }
         Ok(Collected::Abandoned) => {}
         Err(status) => reply.fail(status),

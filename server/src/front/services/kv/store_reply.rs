@@ -1,20 +1,18 @@
 //! Sends the reply of a range or a transaction once it is read from the store: as one frame, in pieces, or as a stream.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_store::{RangeReply, ReadError, Reply};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::front::thread::{CallContext, StreamedCall, read_status, timed_read};
 use crate::front::transport::{
     Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame, finish_head, frame_of_reply,
 };
 use crate::limits::{SMALL_SORT_BYTES_MAX, SPLIT_REPLY_BYTES_MIN, WAITING_CALL_BYTES};
-use crate::memory::{Charge, Pool, Purpose};
+use crate::memory::{Charge, Pool, Purpose, Turn};
 
 /// A call whose reply is being read.
 pub struct StoreReply {
@@ -25,8 +23,8 @@ pub struct StoreReply {
 
 impl StoreReply {
     /// Waits until a reply of several slices may be built.
-    pub async fn turn(&self) -> OwnedSemaphorePermit {
-        Arc::clone(&self.context.replies.long_turns).acquire_owned().await.expect("the semaphore is never closed")
+    pub async fn turn(&self) -> Turn {
+        self.context.replies.long_turns.take(self.respond.account()).await
     }
 
     /// Reads the first slice of a reply from the backend. Most replies end there, so this does not wait for the
@@ -35,8 +33,7 @@ impl StoreReply {
         &mut self,
         read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
     ) -> Result<Option<T>, Status> {
-        let replies = Rc::clone(&self.context.replies);
-        let _turn = replies.first_turns.acquire().await;
+        let _turn = self.context.replies.first_turns.take(self.respond.account()).await;
         if !self.should_continue(0)? {
             return Ok(None);
         }
