@@ -158,6 +158,25 @@ fn a_stalled_connection_ends_only_if_others_wait() {
 }
 
 #[test]
+fn short_shortages_do_not_add_up_to_a_stall() {
+    run(async |[accounts, _]| {
+        let held = fill(|| accounts.open("10.0.0.1:1".parse().ok()));
+        for _ in 0..3 {
+            let waiting = accounts.open(None).grant(Pool::Memory, MIB);
+            settle().await;
+            accounts.report();
+            (0..STALL_TIME_MAX.as_secs()).for_each(|_| accounts.close_stalled(Duration::from_secs(1)));
+
+            drop(waiting);
+            settle().await;
+            accounts.report();
+            accounts.close_stalled(Duration::from_secs(1));
+        }
+        assert_eq!(closing(held[0].account()), None);
+    });
+}
+
+#[test]
 fn a_connection_that_waits_for_the_disk_has_not_stalled() {
     run(async |[accounts, _]| {
         let mut held = fill(|| accounts.open("10.0.0.1:1".parse().ok()));

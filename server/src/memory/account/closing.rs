@@ -29,7 +29,11 @@ pub enum ClosingReason {
 pub(super) struct Stall {
     /// [`Account::moved_bytes`] when the stall began.
     moved_bytes: usize,
+    /// What the connection held then. Replies that pile up later do not make its client slower.
+    held_bytes: usize,
     time: Duration,
+    /// The value of [`Accounts::sweeps`] at the last check. A sweep in which nobody waits ends the stall.
+    sweep: u64,
 }
 
 impl Accounts {
@@ -113,12 +117,15 @@ impl Account {
     fn close_if_stalled(&self, interval: Duration) {
         let held_bytes = self.held.get()[Purpose::Transfer as usize];
         let moved_bytes = self.moved_bytes.get();
+        let sweep = self.all.sweeps.get();
         let stall = self.stall.get();
 
-        if held_bytes <= SMALL_HOLDING_BYTES || moved_bytes.wrapping_sub(stall.moved_bytes) >= held_bytes / 16 {
-            self.stall.set(Stall { moved_bytes, time: Duration::ZERO });
-        } else if stall.time < STALL_TIME_MAX {
-            self.stall.set(Stall { time: stall.time + interval, ..stall });
+        let owed_bytes = held_bytes.min(stall.held_bytes);
+        let has_moved = moved_bytes.wrapping_sub(stall.moved_bytes) >= owed_bytes / 16;
+        if owed_bytes <= SMALL_HOLDING_BYTES || has_moved || sweep != stall.sweep + 1 {
+            self.stall.set(Stall { moved_bytes, held_bytes, time: Duration::ZERO, sweep });
+        } else if stall.time + interval < STALL_TIME_MAX {
+            self.stall.set(Stall { time: stall.time + interval, sweep, ..stall });
         } else {
             self.close(Closing { reason: ClosingReason::Stalled, held_bytes });
         }
