@@ -41,11 +41,8 @@ pub const LARGE_MESSAGE_TIME_MAX: Duration = Duration::from_secs(60);
 /// are limited by the number of calls.
 pub const COUNTED_REQUEST_BYTES_MIN: usize = 1024;
 
-/// A connection may hold this much of the memory budget, and of the log, without waiting for its turn.
+/// A connection may hold this much of the memory budget without waiting for its turn.
 pub const SMALL_HOLDING_BYTES: usize = 16 * 1024;
-
-/// A connection may hold up to this much of the memory budget without waiting for its turn, while few others do so.
-pub const MODEST_HOLDING_BYTES_MAX: usize = 256 * 1024;
 
 /// How much of a stream's replies is queued for a socket that takes nothing, if memory is plentiful; h2's default.
 pub const SEND_BUFFER_BYTES_MAX: usize = 400 * 1024;

@@ -4,6 +4,7 @@
 //! - [`account`] counts what one connection holds, and decides whether it may take more.
 //! - [`ledger`] belongs to one connection thread. It passes the thread's totals on in blocks, so that a small call
 //!   touches no shared counter.
+//! - [`waiting_line`] orders the calls that wait.
 //! - [`turns`] limits work whose memory is not known in advance.
 //! - [`stranded`] estimates the freed memory that the allocator cannot return.
 
@@ -14,6 +15,7 @@ mod stranded;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod waiting_line;
 
 pub use account::{Account, Accounts, Charge, Closing, ClosingReason, Grant};
 pub use budget::{Budget, Measurement, Pool, Purpose, danger};

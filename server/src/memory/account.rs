@@ -2,7 +2,8 @@
 //!
 //! One rule keeps connections from starving each other: **the less is free, the less a connection may hold**. A lone
 //! flood gets two thirds of a pool, and ten floods leave a twentieth free, so a quiet client finds room at once. Only
-//! when very many connections want one large item each does the pool run out, and they take turns.
+//! when very many connections want one large item each does the pool run out, and they take turns. Even then,
+//! **a call waits only for calls of about its own size**: others get their grants out of turn.
 //!
 //! A call is refused only if even waiting would take too much memory. Small requests need no grant, so
 //! [`reading`] checks whether they fill the process, and [`closing`] frees memory by closing connections.
@@ -17,23 +18,27 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use kvorum_base::fair_queue::{Choice, FairQueue};
+use kvorum_base::fair_queue::Choice;
 use kvorum_config::limits::BufferLimits;
 use slab::Slab;
 use tokio::sync::{Notify, oneshot};
 
 use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, ThreadReport, call_bytes};
 use super::ledger::{Counts, Ledger};
-use crate::limits::{LARGE_MESSAGE_BYTES_MIN, MODEST_HOLDING_BYTES_MAX, SMALL_HOLDING_BYTES, WAITING_CALL_BYTES};
+use super::waiting_line::{SizeClass, WaitingLine};
+use crate::limits::{LARGE_MESSAGE_BYTES_MIN, SMALL_HOLDING_BYTES, SMALL_SORT_BYTES_MAX, WAITING_CALL_BYTES};
 use closing::Stall;
 pub use closing::{Closing, ClosingReason};
+
+/// A connection may hold one byte out of turn for this many bytes of a pool's headroom.
+const HEADROOM_PER_HELD_BYTE: usize = 32;
 
 /// The accounts of one connection thread, and their calls that wait for a grant.
 pub struct Accounts {
     ledger: Ledger,
     thread: usize,
     limits: BufferLimits,
-    queues: RefCell<[FairQueue<Option<IpAddr>, Waiter>; 2]>,
+    queues: RefCell<[WaitingLine<Waiter>; 2]>,
     /// Whether calls wait for memory, and whether writes wait for room in the log. Indexed by [`Pool`].
     is_awaited: [Cell<bool>; 2],
     /// For each pool, whether the call whose turn it is waits for what other connections hold.
@@ -53,7 +58,6 @@ pub struct Accounts {
 
 struct Waiter {
     account: Weak<Account>,
-    bytes: usize,
     grant: oneshot::Sender<Charge>,
 }
 
@@ -120,7 +124,7 @@ impl Accounts {
 
         *self.ledger.budget.reports[self.thread].lock() = ThreadReport {
             bytes: self.bytes(),
-            waiting_calls: queues.iter().map(FairQueue::len).sum(),
+            waiting_calls: queues.iter().map(WaitingLine::len).sum(),
             is_starved: self.is_starved[Pool::Memory as usize].get(),
             holder: largest.map_or((0, None), |largest| (largest.transient_bytes(), largest.client)),
         };
@@ -137,20 +141,21 @@ impl Accounts {
 
     fn grant_in_turns(&self, pool: Pool) {
         let is_starved = &self.is_starved[pool as usize];
-        let choose = |waiter: &Waiter| {
+        let choose = |bytes, waiter: &Waiter| {
             let account = waiter.account.upgrade().filter(|_| !waiter.grant.is_closed());
-            let choice = account.map_or(Choice::Take, |account| account.judge(pool, waiter.bytes));
-            is_starved.set(choice == Choice::Wait);
+            let choice = account.map_or(Choice::Take, |account| account.judge(pool, bytes));
+            is_starved.update(|is_starved| is_starved || choice == Choice::Wait);
             choice
         };
 
         let queue = &mut self.queues.borrow_mut()[pool as usize];
-        is_starved.set(false);
-        while let Some(Waiter { account, bytes, grant }) = queue.take(choose) {
+        loop {
+            is_starved.set(false);
+            let Some((bytes, Waiter { account, grant })) = queue.take(choose) else { break };
             // If the call has given up, its grant is freed again.
             drop(account.upgrade().map(|account| grant.send(account.charge(pool.purpose(), bytes))));
         }
-        self.is_awaited[pool as usize].set(!queue.is_empty());
+        self.is_awaited[pool as usize].set(queue.len() > 0);
     }
 }
 
@@ -196,13 +201,8 @@ impl Account {
     #[inline]
     pub fn has_room(&self, pool: Pool, bytes: usize) -> bool {
         // Waiting would take more memory than it saves.
-        if pool == Pool::Memory && bytes <= WAITING_CALL_BYTES {
-            return true;
-        }
-        let holding = pool.granted(self.held.get()) + bytes;
-        holding <= SMALL_HOLDING_BYTES
-            || (pool == Pool::Memory && holding <= self.budget().modest_holding_bytes())
-            || (!self.all.is_starved[pool as usize].get() && self.judge(pool, bytes) == Choice::Take)
+        let is_small = bytes <= WAITING_CALL_BYTES || pool.granted(self.held.get()) + bytes <= SMALL_HOLDING_BYTES;
+        (pool == Pool::Memory && is_small) || self.judge(pool, bytes) == Choice::Take
     }
 
     /// Takes `bytes` of a pool, at once or in the connection's turn.
@@ -212,26 +212,38 @@ impl Account {
         }
 
         let (grant, granted) = oneshot::channel();
-        let waiter = Waiter { account: Rc::downgrade(self), bytes, grant };
-        self.all.queues.borrow_mut()[pool as usize].push(self.address(), self.number, waiter);
+        let waiter = Waiter { account: Rc::downgrade(self), grant };
+        self.all.queues.borrow_mut()[pool as usize].push(self.address(), self.number, bytes, waiter);
         self.all.changed.notify_one();
         Grant::Awaited { granted, _call: self.charge(Purpose::Call, WAITING_CALL_BYTES) }
     }
 
+    /// Decides about a call that has just arrived, or that is next in its class of the [`WaitingLine`].
     fn judge(&self, pool: Pool, bytes: usize) -> Choice {
+        let Accounts { ledger, is_starved, .. } = &*self.all;
         let budget = self.budget();
+        let held = pool.granted(self.held.get());
+
+        // A flood uses the headroom only until its own size no longer passes, so smaller calls still do.
+        let headroom = budget.headroom(pool);
+        if held + bytes <= headroom / HEADROOM_PER_HELD_BYTE {
+            return Choice::Take;
+        }
+
         let room = budget.room(pool);
         let free = room.saturating_sub(budget.granted(pool));
-        // A part of the room is certain for each thread. So no thread starves, and no item is too large for ever.
-        let has_little = pool.granted(self.all.ledger.held.get()) <= room / (4 * budget.reports.len());
-
-        if pool.granted(self.held.get()) > (2 * free).max(SMALL_HOLDING_BYTES) {
-            Choice::Skip
-        } else if bytes <= free || has_little {
-            Choice::Take
-        } else {
-            Choice::Wait
+        if held > (2 * free).max(SMALL_HOLDING_BYTES) {
+            return Choice::Skip;
         }
+
+        // A part of the room is certain for each thread. So no thread starves, and no item is too large for ever.
+        let certain = room / (4 * budget.reports.len());
+        let fits = bytes <= free || pool.granted(ledger.held.get()) <= certain;
+        let has_turn = !is_starved[pool as usize].get();
+
+        // Smaller calls that pass out of turn can keep the room full for ever, so they do not use up that part.
+        let passes_smaller = headroom > 0 && ledger.granted_from(pool, SizeClass::of(bytes)) <= certain;
+        if (has_turn && fits) || passes_smaller { Choice::Take } else { Choice::Wait }
     }
 
     /// Whether the connection holds so much memory that its further calls get "too many requests".
@@ -350,6 +362,11 @@ impl Charge {
         let Account { all, held, .. } = &*self.account;
         held.resize(self.purpose, before, bytes);
         all.ledger.resize(self.purpose, before, bytes);
+        if let Some(pool) = self.purpose.pool() {
+            let holding = pool.granted(held.get());
+            all.ledger.resize_holding(pool, holding + before - bytes, holding);
+        }
+
         if bytes < before && all.is_awaited.iter().any(Cell::get) {
             all.changed.notify_one();
         }
@@ -361,7 +378,7 @@ impl Charge {
     /// those which it does not read yet have taken all grants.
     pub async fn renew(&mut self, bytes: usize) {
         tokio::task::yield_now().await;
-        if bytes > self.bytes || self.account.budget().headroom() == 0 {
+        if bytes > self.bytes || self.account.budget().headroom(Pool::Memory) == 0 {
             self.set(0);
             *self = self.account.grant(Pool::Memory, bytes).await;
         }
@@ -378,7 +395,7 @@ impl Charge {
 
     /// Whether its connection holds little else.
     pub fn is_alone(&self) -> bool {
-        self.account.bytes() - self.bytes <= MODEST_HOLDING_BYTES_MAX
+        self.account.bytes() - self.bytes <= SMALL_SORT_BYTES_MAX
     }
 
     /// Whether the other calls of the thread together have reached the cap of one connection.

@@ -16,7 +16,7 @@ use kvorum_store::Resident;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX, MODEST_HOLDING_BYTES_MAX};
+use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX};
 
 /// A connection is refused more once it holds this many times what is still free.
 pub(super) const HOLDING_PER_FREE_BYTE: usize = 4;
@@ -53,6 +53,16 @@ pub enum Purpose {
     Log,
     /// An open stream or its watchers, which stay for as long as the client likes.
     Stream,
+}
+
+impl Purpose {
+    pub(super) fn pool(self) -> Option<Pool> {
+        match self {
+            Self::Call | Self::Stream => None,
+            Self::Transfer | Self::Served => Some(Pool::Memory),
+            Self::Log => Some(Pool::Log),
+        }
+    }
 }
 
 /// A number of bytes for each [`Purpose`].
@@ -353,18 +363,12 @@ impl Budget {
         (capacity.saturating_sub(taken) / 2).max(capacity / 16)
     }
 
-    /// How much more memory may be granted out of turn. Such grants may exceed the room by half, or by more if the
-    /// room is so small that a few large values overfill it.
-    pub(super) fn headroom(&self) -> usize {
-        let room = self.room(Pool::Memory);
-        let beyond = (room / 2).max(self.plan().calls_min() as usize / 4);
-        (room + beyond).saturating_sub(self.granted(Pool::Memory))
-    }
-
-    /// What a connection may hold out of turn, so that it does not wait for slow clients of large values. A flood of
-    /// one size uses the headroom only until that size no longer passes, so smaller calls still do.
-    pub(super) fn modest_holding_bytes(&self) -> usize {
-        (self.headroom() / 32).min(MODEST_HOLDING_BYTES_MAX)
+    /// How much more of a pool may be granted out of turn. Such grants may exceed the room by half, or by more if
+    /// memory is so short that a few large values overfill it.
+    pub(super) fn headroom(&self, pool: Pool) -> usize {
+        let room = self.room(pool);
+        let beyond_min = if pool == Pool::Memory { self.plan().calls_min() as usize / 4 } else { 0 };
+        (room + beyond_min.max(room / 2)).saturating_sub(self.granted(pool))
     }
 
     pub fn reports(&self) -> impl Iterator<Item = ThreadReport> {

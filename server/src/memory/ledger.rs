@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::budget::{Budget, Holdings, Purpose};
+use super::budget::{Budget, Holdings, Pool, Purpose};
+use super::waiting_line::SizeClass;
 
 /// A thread updates the member's total once its own has changed by this much.
 const UNREPORTED_BYTES_MAX: usize = 64 * 1024;
@@ -32,11 +33,26 @@ pub(super) struct Ledger {
     pub(super) held: Counts,
     /// What this thread has added to the member's totals.
     reported: Counts,
+    /// The grants of each [`Pool`], by the class of all that their connection holds of it.
+    by_holding: [[Cell<usize>; SizeClass::COUNT]; 2],
 }
 
 impl Ledger {
     pub(super) fn new(budget: Arc<Budget>) -> Self {
-        Self { budget, held: Counts::default(), reported: Counts::default() }
+        Self { budget, held: Counts::default(), reported: Counts::default(), by_holding: Default::default() }
+    }
+
+    /// What those connections hold of a pool whose holdings are in this class or a larger one.
+    pub(super) fn granted_from(&self, pool: Pool, class: SizeClass) -> usize {
+        self.by_holding[pool as usize][class.0..].iter().map(Cell::get).sum()
+    }
+
+    /// Records that one connection's holding of a pool has changed.
+    #[inline]
+    pub(super) fn resize_holding(&self, pool: Pool, from: usize, to: usize) {
+        let totals = &self.by_holding[pool as usize];
+        totals[SizeClass::of(from).0].update(|total| total - from);
+        totals[SizeClass::of(to).0].update(|total| total + to);
     }
 
     /// Records that one item has changed its size.
