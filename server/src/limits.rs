@@ -67,6 +67,10 @@ pub const STALL_TIME_MAX: Duration = Duration::from_secs(5);
 /// client can pass them.
 pub const LOGGED_WRITE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// While writes queue in the log for longer than [`LOG_QUEUE_TIME`], fewer are proposed, down to this many bytes.
+pub const LOGGED_WRITE_BYTES_MIN: usize = 2 * 1024 * 1024;
+pub const LOG_QUEUE_TIME: Duration = Duration::from_millis(20);
+
 /// How often work that waits for a measurement of the memory looks at the budget again.
 pub const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 

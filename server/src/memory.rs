@@ -5,12 +5,14 @@
 //! - [`ledger`] belongs to one connection thread. It passes the thread's totals on in blocks, so that a small call
 //!   touches no shared counter.
 //! - [`waiting_line`] orders the calls that wait.
+//! - [`log_window`] keeps the log short, so that writes wait where they can take turns.
 //! - [`turns`] limits work whose memory is not known in advance.
 //! - [`stranded`] estimates the freed memory that the allocator cannot return.
 
 mod account;
 mod budget;
 mod ledger;
+mod log_window;
 mod stranded;
 #[cfg(test)]
 mod tests;

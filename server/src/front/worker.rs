@@ -82,17 +82,34 @@ async fn flush_batches(signal: Rc<FlushSignal>, kv: Rc<Kv>) {
 async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
     loop {
         let mail = poll_fn(|context| mailbox.poll_take(context)).await;
-        if mail.replies.iter().any(|reply| reply.outcome.is_ok()) {
-            kv.last_applied.set(Instant::now());
-        }
-        for Reply { slot, outcome, entry_index } in mail.replies {
-            kv.answer_write(kv.proposals.take(slot), outcome, entry_index);
-        }
+        answer_writes(&kv, mail.replies);
         for (batch, confirmed) in mail.reads {
             for (read, waited) in kv.reads.take(batch) {
                 kv.answer_read(read, waited, confirmed.map_err(Status::from));
             }
         }
+    }
+}
+
+/// Answers writes, and tells the budget how long the large ones were in the log.
+fn answer_writes(kv: &Kv, replies: Vec<Reply>) {
+    if replies.iter().any(|reply| reply.outcome.is_ok()) {
+        kv.last_applied.set(Instant::now());
+    }
+
+    let mut granted_bytes = 0;
+    let mut latency = Duration::ZERO;
+    for Reply { slot, outcome, entry_index } in replies {
+        let write = kv.proposals.take(slot);
+        if let (Ok(_), Some((grant, granted_at))) = (&outcome, &write.grant) {
+            granted_bytes += grant.bytes();
+            latency = latency.max(kv.last_applied.get() - *granted_at);
+        }
+        kv.answer_write(write, outcome, entry_index);
+    }
+
+    if granted_bytes > 0 {
+        kv.context.core.budget.record_applied(granted_bytes, latency);
     }
 }
 

@@ -10,13 +10,15 @@
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::time::Duration;
 
 use kvorum_config::memory::MemoryPlan;
 use kvorum_store::Resident;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX};
+use super::log_window::LogWindow;
+use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX, LOGGED_WRITE_BYTES_MIN};
 
 /// A connection is refused more once it holds this many times what is still free.
 pub(super) const HOLDING_PER_FREE_BYTE: usize = 4;
@@ -145,6 +147,9 @@ pub struct Budget {
     /// The memory of the process at the last overrun, or any lower measurement since.
     overrun_at_bytes: AtomicU64,
     leader_log_room: AtomicUsize,
+    log_window: Mutex<LogWindow>,
+    /// The size of `log_window`, which every write reads.
+    log_window_bytes: AtomicUsize,
     pub(super) held: [AtomicUsize; 5],
     /// Signals that a waiting call may fit now.
     pub(super) changed: Notify,
@@ -158,6 +163,7 @@ impl Budget {
         let budget = Self { reports: (0..threads).map(|_| Mutex::default()).collect(), ..Self::default() };
         budget.record_store(store);
         budget.follow_leader(None);
+        budget.log_window_bytes.store(LOGGED_WRITE_BYTES_MIN, Relaxed);
         budget.update(plan, &Measurement { store, ..Measurement::default() });
         budget
     }
@@ -235,6 +241,18 @@ impl Budget {
     /// Lets no more writes into the log than the leader does. A small leader could not hold those of a large follower.
     pub fn follow_leader(&self, log_room: Option<usize>) {
         self.leader_log_room.store(log_room.unwrap_or(usize::MAX), Relaxed);
+    }
+
+    /// Records that writes with grants of `bytes` were applied `latency` after their proposal.
+    pub fn record_applied(&self, bytes: usize, latency: Duration) {
+        let mut window = self.log_window.lock();
+        self.log_window_bytes.store(window.record_applied(bytes, latency, self.log_bytes_max()), Relaxed);
+    }
+
+    /// The writes in the log for which this member and its leader have memory.
+    fn log_bytes_max(&self) -> usize {
+        let bytes = Self::log_room_of(self.plan()).min(self.leader_log_room.load(Relaxed));
+        if self.is_exhausted() { bytes / 4 } else { bytes }
     }
 
     pub fn record_store(&self, store: Resident) {
@@ -355,8 +373,7 @@ impl Budget {
     /// in turn never take all room, because only grants let them end.
     pub fn room(&self, pool: Pool) -> usize {
         if pool == Pool::Log {
-            let room = Self::log_room_of(self.plan()).min(self.leader_log_room.load(Relaxed));
-            return if self.is_exhausted() { room / 4 } else { room };
+            return self.log_bytes_max().min(self.log_window_bytes.load(Relaxed));
         }
         let capacity = self.capacity();
         let taken = self.held[Purpose::Call as usize].load(Relaxed);

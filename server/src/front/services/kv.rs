@@ -45,7 +45,14 @@ pub struct PendingWrite {
     method: GrpcMethod,
     /// Whether this is a physical compaction, which is answered only when its revisions are gone.
     is_physical: bool,
-    _grant: Option<Charge>,
+    /// The room that a large write has in the log, and since when.
+    pub grant: Option<(Charge, Instant)>,
+}
+
+impl PendingWrite {
+    fn with_grant(self, grant: Charge) -> Self {
+        Self { grant: Some((grant, Instant::now())), ..self }
+    }
 }
 
 /// A call that waits for the leader's confirmation.
@@ -248,7 +255,7 @@ impl Kv {
         let fresh = respond.record().filter(|record| record.waited.login == 0 && record.waited.database == 0);
         let now = fresh.map_or_else(Instant::now, |record| record.began);
         let deadline = write_deadline(core, now, call.deadline);
-        let write = PendingWrite { respond, deadline, method, is_physical, _grant: None };
+        let write = PendingWrite { respond, deadline, method, is_physical, grant: None };
 
         let weight = data.len() + nested_bytes;
         if weight < COUNTED_REQUEST_BYTES_MIN {
@@ -271,7 +278,7 @@ impl Kv {
         propose: impl FnOnce(PendingWrite) + 'static,
     ) {
         let mut grant = match write.respond.account().grant(Pool::Log, weight) {
-            Grant::Ready(_grant) => return propose(PendingWrite { _grant, ..write }),
+            Grant::Ready(Some(grant)) => return propose(write.with_grant(grant)),
             awaited => awaited,
         };
 
@@ -286,7 +293,7 @@ impl Kv {
 
                 write.deadline = write_deadline(core, this.last_applied.get(), call_deadline).max(write.deadline);
                 match turn {
-                    Ok(grant) => return propose(PendingWrite { _grant: Some(grant), ..write }),
+                    Ok(grant) => return propose(write.with_grant(grant)),
                     Err(_) if write.deadline > Instant::now() => {}
                     Err(_) => return replies.fail(write.method, write.respond, EtcdError::Timeout),
                 }
