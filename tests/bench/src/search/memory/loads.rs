@@ -1,5 +1,6 @@
 //! The loads that the search for memory mixes. A full store may refuse writes; every other error is a finding.
 
+use std::cell::Cell;
 use std::error::Error;
 use std::time::Duration;
 
@@ -44,6 +45,10 @@ pub enum Load {
         calls: usize,
         bytes: usize,
     },
+    /// A thousand clients put in a loop, until one of them has put a larger value.
+    Flood {
+        bytes: usize,
+    },
     /// Thousands of connected clients put one value each at the same time. Each is small enough to be sent unasked.
     /// Their connections may be closed.
     Fleet {
@@ -59,6 +64,10 @@ pub enum Load {
     Lists {
         connections: usize,
         is_stalled: bool,
+    },
+    /// Reads of the hundred newest among a sixteenth of the keys.
+    Sorts {
+        connections: usize,
     },
     /// Watches of the whole history, whose clients do not read.
     StalledWatches {
@@ -88,13 +97,15 @@ impl Load {
     pub fn draw(random: &mut Random) -> Self {
         let connections = pick(random, &[1, 10, 300]);
         let is_stalled = random.chance(500);
-        match random.below(7) {
+        match random.below(8) {
             0 if connections == 300 && is_stalled => Self::Fleet { connections: pick(random, &[3_000, 6_000]) },
             0 | 1 => Self::Puts { connections, calls: 300, bytes: pick(random, &[5_000, 60_000, 300_000, 1_000_000]) },
             2 => Self::Reads { connections, calls: 300, is_stalled },
             3 => Self::Lists { connections: connections.min(100), is_stalled },
             4 => Self::LeakedWatches { connections },
             5 => Self::Grants { connections },
+            6 if is_stalled => Self::Flood { bytes: pick(random, &[10_000, 100_000]) },
+            6 => Self::Sorts { connections: connections.min(20) },
             _ => Self::StalledWatches { connections },
         }
     }
@@ -110,6 +121,7 @@ impl Load {
                 let request = put("overwritten", vec![b'v'; bytes]);
                 try_join_all(clients.iter().cycle().take(calls).map(|one| one.try_put(request.clone()))).await.map(drop)
             }
+            Self::Flood { bytes } => flood(url, bytes).await,
             Self::Fleet { connections } => put_from_fleet(url, connections).await,
             Self::Reads { connections, calls, is_stalled } => {
                 read(connect(url, connections, is_stalled), calls, key_range("large"), is_stalled).await
@@ -118,6 +130,12 @@ impl Load {
                 let page =
                     pb::RangeRequest { limit: 4_000_000 / (keys.key_bytes + keys.value_bytes) as i64, ..all_keys };
                 read(connect(url, connections, is_stalled), connections, page, is_stalled).await
+            }
+            Self::Sorts { connections } => {
+                let mut newest = pb::RangeRequest { range_end: "k1".into(), limit: 100, ..all_keys };
+                newest.set_sort_target(pb::range_request::SortTarget::Mod);
+                newest.set_sort_order(pb::range_request::SortOrder::Descend);
+                read(connect(url, connections, false), 20, newest, false).await
             }
             Self::StalledWatches { connections } => watch_without_reading(url, connections, 1).await,
             Self::LeakedWatches { connections } => leak_watches(url, connections).await,
@@ -176,6 +194,30 @@ async fn fill(client: &Client, urls: &[String], keys: Keys, percent: u32) -> Res
         try_join_all(txns.map(async |txn| client.kv().txn(txn).await)).await?;
     }
     Ok(())
+}
+
+/// Fails if the larger put waits for three rounds of the flood.
+async fn flood(url: &str, bytes: usize) -> Result<(), Status> {
+    const CLIENTS: usize = 1_000;
+    let request = put("overwritten", vec![b'v'; bytes]);
+    let answered = Cell::new(0);
+    let is_over = Cell::new(false);
+
+    let put_in_a_loop = async |_| {
+        let client = Client::new(url);
+        while !is_over.get() {
+            client.try_put(request.clone()).await?;
+            answered.update(|count| count + 1);
+            if answered.get() == CLIENTS / 2 {
+                client.try_put(put("overwritten", vec![b'v'; 4 * bytes])).await?;
+                is_over.set(true);
+            } else if answered.get() > CLIENTS / 2 + 3 * CLIENTS && !is_over.get() {
+                return Err(Status::deadline_exceeded("the flood starves a larger put"));
+            }
+        }
+        Ok(())
+    };
+    try_join_all((0..CLIENTS).map(put_in_a_loop)).await.map(drop)
 }
 
 async fn put_from_fleet(url: &str, connections: usize) -> Result<(), Status> {
