@@ -96,6 +96,23 @@ fn a_flood_of_one_size_lets_smaller_calls_pass() {
 }
 
 #[test]
+fn a_steady_flood_starves_neither_its_own_calls_nor_those_of_other_sizes() {
+    for (pool, bytes) in [(Pool::Memory, 200_000), (Pool::Log, 10_000)] {
+        run(async |[accounts, _]| {
+            let grant = |bytes| accounts.open(None).grant(pool, bytes);
+            let mut held = Vec::from_iter(std::iter::from_fn(|| grant(bytes).now_or_never()));
+            let waiting = Vec::from_iter((0..10).map(|_| grant(bytes)));
+            settle().await;
+            assert_eq!([bytes / 2, 2 * bytes].map(|bytes| grant(bytes).now_or_never().is_some()), [true; 2]);
+
+            held.truncate(held.len() - 20);
+            settle().await;
+            assert_eq!(waiting.into_iter().filter_map(FutureExt::now_or_never).count(), 10, "{pool:?}");
+        });
+    }
+}
+
+#[test]
 fn a_range_passes_those_of_another_connection_and_no_turn_is_lost() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let [flood, quiet] = [(); 2].map(|()| accounts.open(None));

@@ -201,6 +201,25 @@ async fn a_burst_of_more_writes_than_fit_into_memory_is_served() {
 }
 
 #[tokio::test]
+async fn a_steady_flood_of_puts_starves_none_of_its_clients() {
+    let Some((member, peak)) = start() else { return };
+    let request = put("large", vec![b'v'; 100_000]);
+    let answers = [const { AtomicU64::new(0) }; 400];
+    let counts = || answers.iter().map(|count| count.load(Ordering::Relaxed));
+
+    let put_in_a_loop = async |own: &AtomicU64| {
+        let client = Client::new(member.url());
+        while counts().any(|count| count < 2) {
+            client.try_put(request.clone()).await.expect("every put gets its turn");
+            own.fetch_add(1, Ordering::Relaxed);
+            assert!(counts().sum::<u64>() < 20 * 400, "a client has waited for ten rounds of the others");
+        }
+    };
+    join_all(answers.iter().map(put_in_a_loop)).await;
+    peak.check();
+}
+
+#[tokio::test]
 async fn a_fleet_that_sends_half_requests_neither_fills_the_memory_nor_ends_a_quiet_client() {
     let Some((mut member, peak)) = start() else { return };
     let quiet = member.client();
@@ -246,8 +265,8 @@ async fn a_queue_of_writes_times_out_only_if_it_does_not_move() {
     let client = member.client();
     let burst = || join_all((0..450).map(|_| client.try_put(put("large", vec![b'v'; 60_000]))));
 
-    // The log takes 2 MiB at a time, so the last put waits for longer than the member's timeout of 7 s.
-    disk.set_sync_time(SyncTime::Fixed(Duration::from_millis(600)));
+    // The log takes 3 MiB at a time, so the last put waits for longer than the member's timeout of 7 s.
+    disk.set_sync_time(SyncTime::Fixed(Duration::from_millis(900)));
     for result in burst().await {
         result.expect("every put gets its turn");
     }
