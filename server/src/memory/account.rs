@@ -230,14 +230,13 @@ impl Account {
             return Choice::Take;
         }
 
-        let room = budget.room(pool);
-        let free = room.saturating_sub(budget.granted(pool));
+        let free = budget.room(pool).saturating_sub(budget.granted(pool));
         if held > (2 * free).max(SMALL_HOLDING_BYTES) {
             return Choice::Skip;
         }
 
         // A part of the room is certain for each thread. So no thread starves, and no item is too large for ever.
-        let certain = room / (4 * budget.reports.len());
+        let certain = budget.room_per_thread(pool) / 4;
         let fits = bytes <= free || pool.granted(ledger.held.get()) <= certain;
         let has_turn = !is_starved[pool as usize].get();
 

@@ -380,6 +380,10 @@ impl Budget {
         (capacity.saturating_sub(taken) / 2).max(capacity / 16)
     }
 
+    pub fn room_per_thread(&self, pool: Pool) -> usize {
+        self.room(pool) / self.reports.len()
+    }
+
     /// How much more of a pool may be granted out of turn. Such grants may exceed the room by half, or by more if
     /// memory is so short that a few large values overfill it.
     pub(super) fn headroom(&self, pool: Pool) -> usize {

@@ -10,8 +10,10 @@ use super::pending_reply;
 use super::store_reply::{StoreReply, break_off};
 use crate::front::thread::{StreamedCall, on_reader_pool, read_status, timed_read};
 use crate::front::transport::{HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
-use crate::limits::{BACKEND_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES};
-use crate::memory::{Charge, Turn};
+use crate::limits::{
+    BACKEND_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX, LONG_RANGES_PER_THREAD, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES,
+};
+use crate::memory::{Charge, Pool, Turn};
 
 pub fn answer(reply: StoreReply, request: &RangeRequest) {
     let cursor = match reply.context.core.reader.range(request) {
@@ -217,6 +219,10 @@ async fn collect_range(
     mut cursor: RangeCursor,
     mut progress: Progress,
 ) -> Result<Collected, Status> {
+    // The ranges that are being collected have no grants, but together they must fit into the room for grants.
+    let share = reply.context.core.budget.room_per_thread(Pool::Memory) / LONG_RANGES_PER_THREAD;
+    let collected_bytes_max = share.clamp(RANGE_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX);
+
     let mut held = reply.count(0);
     let mut pieces = Vec::new();
     let mut pieces_bytes = 0;
@@ -227,7 +233,7 @@ async fn collect_range(
 
         let has_room = reply.has_room(reply_bytes);
         let may_grow = has_room && !reply.respond.account().is_at_cap();
-        let bytes_max = if may_grow { COLLECTED_RANGE_BYTES_MAX } else { RANGE_SLICE_BYTES };
+        let bytes_max = if may_grow { collected_bytes_max } else { RANGE_SLICE_BYTES };
         match progress {
             Progress::Done if !has_room => return Ok(Collected::NoRoom),
             Progress::Done => return Ok(Collected::Whole(pieces, cursor.finish())),
