@@ -65,6 +65,10 @@ impl Dispatcher {
                 let keeps_grant = has_grant && matches!(call.method, M::Put | M::Txn);
                 respond.count_request(if keeps_grant { Purpose::Served } else { Purpose::Call }, message.len());
                 self.context.core.metrics.client_received_bytes_total.add(message.len() as u64);
+
+                if !keeps_grant && respond.account().must_drop_request() {
+                    return self.context.replies.fail(call.method, respond, EtcdError::RequestTooManyRequests);
+                }
                 self.authorize(call, message, respond);
             }
             Some(Err(status)) => self.context.replies.fail(call.method, respond, status),

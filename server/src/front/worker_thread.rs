@@ -107,6 +107,7 @@ async fn run(
                     () = async { tokio::time::sleep(DIAGNOSIS_CONNECTION_TIME_MAX).await }, if is_brief => {}
                     () = connection::serve(dispatcher, config, Rc::clone(&account), stream, port) => {}
                 }
+                account.record_end();
                 drop(permit);
             });
         }

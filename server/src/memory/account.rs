@@ -97,6 +97,7 @@ impl Accounts {
             paused_streams: Cell::default(),
             stall: Cell::default(),
             closing: Cell::default(),
+            has_ended: Cell::default(),
             connection: RefCell::new(Waker::noop().clone()),
         })
     }
@@ -179,6 +180,7 @@ pub struct Account {
     paused_streams: Cell<u32>,
     stall: Cell<Stall>,
     closing: Cell<Option<Closing>>,
+    has_ended: Cell<bool>,
     /// Wakes the connection's task, which waits in [`Self::until_closed`].
     connection: RefCell<Waker>,
 }
@@ -249,6 +251,12 @@ impl Account {
     #[inline]
     pub fn is_full(&self) -> bool {
         self.is_at_cap() || is_too_much(self.bytes(), || self.budget().free_for_calls())
+    }
+
+    /// Whether a request that has arrived without a grant must be dropped, although the connection may not be full.
+    #[inline]
+    pub fn must_drop_request(&self) -> bool {
+        self.bytes() > SMALL_HOLDING_BYTES && self.budget().have_evictions_failed()
     }
 
     /// Whether the connection may open another stream, or create another watcher.

@@ -314,6 +314,14 @@ impl Budget {
         self.overrun_at_bytes.load(Relaxed).saturating_sub(ceiling(self.plan())) as usize
     }
 
+    /// Whether calls have taken the process well beyond [`danger`]. They can outlive their evicted connections, as
+    /// reads do that wait for a leader.
+    pub(super) fn have_evictions_failed(&self) -> bool {
+        let plan = self.plan();
+        self.overrun_at_bytes.load(Relaxed) > plan.limit - plan.reserve() / 8
+            && self.call_bytes() as u64 > plan.calls_min()
+    }
+
     /// How often the process was about to run out of memory.
     #[inline]
     pub(super) fn overruns(&self) -> u64 {

@@ -313,6 +313,28 @@ fn those_who_hold_most_are_evicted_only_in_danger_and_only_until_the_process_fit
 }
 
 #[test]
+fn calls_of_an_ended_connection_do_not_satisfy_an_eviction() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let held = [30, 9].map(|mib| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Call, mib * MIB));
+    held[0].account().record_end();
+    measure(held[0].account().budget(), 0, 1, 241);
+    evict(&accounts);
+    assert_eq!(held.each_ref().map(|charge| closing(charge.account())), [None, Some(ClosingReason::Evicted)]);
+}
+
+#[test]
+fn requests_are_dropped_only_while_calls_overfill_the_process() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let held = [8_000, 30_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
+    for (calls_mib, anonymous_mib, is_dropped) in [(50, 243, false), (50, 245, true), (5, 245, false), (50, 200, false)]
+    {
+        let others = accounts.open(None).charge(Purpose::Call, calls_mib * MIB);
+        measure(others.account().budget(), 0, 3, anonymous_mib);
+        assert_eq!(held.each_ref().map(|charge| charge.account().must_drop_request()), [false, is_dropped]);
+    }
+}
+
+#[test]
 fn many_small_holders_are_evicted_too_but_not_for_bytes_that_they_share() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let hold = |bytes| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Transfer, bytes);

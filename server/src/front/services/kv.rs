@@ -130,12 +130,12 @@ impl Kv {
     ) {
         let CallContext { core, replies, .. } = &*self.context;
         let began = Instant::now();
-        let room = wait_for_room(core, cost).await;
+        let room = respond.unless_canceled(wait_for_room(core, cost)).await;
         respond.add_to_record(|record| add_wait(&mut record.waited.database, began.elapsed()));
         match room {
-            Err(error) => replies.fail(call.method, respond, error),
-            Ok(()) if respond.is_abandoned() => replies.fail(call.method, respond, Status::canceled()),
-            Ok(()) => self.begin(method, call, message, respond),
+            Some(Ok(())) if !respond.is_abandoned() => self.begin(method, call, message, respond),
+            Some(Err(error)) => replies.fail(call.method, respond, error),
+            Some(Ok(())) | None => replies.fail(call.method, respond, Status::canceled()),
         }
     }
 

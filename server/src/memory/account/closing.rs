@@ -78,6 +78,7 @@ impl Accounts {
     fn close_holders(&self) {
         let budget = &self.ledger.budget;
         let mut holders = self.clients();
+        holders.retain(|holder| !holder.has_ended.get());
         holders.sort_by_cached_key(|holder| Reverse(holder.eviction_rank()));
 
         // Connections were accepted while they were idle, but their buffers grow with the first large request.
@@ -107,6 +108,11 @@ impl Account {
             self.closing.take().map_or(Poll::Pending, Poll::Ready)
         })
         .await
+    }
+
+    /// Records that the connection has ended. Its calls may live on, but an eviction cannot free their memory.
+    pub fn record_end(&self) {
+        self.has_ended.set(true);
     }
 
     fn close(&self, closing: Closing) {

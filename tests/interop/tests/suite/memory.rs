@@ -257,6 +257,33 @@ async fn a_fleet_that_sends_half_requests_neither_fills_the_memory_nor_ends_a_qu
 }
 
 #[tokio::test]
+async fn calls_that_outlive_their_connections_do_not_fill_a_member_without_a_majority() {
+    let large = "k".repeat(60_000);
+    for is_put in [true, false] {
+        let program = Program::new("m", &tools::server_under_test());
+        let flags = ["--election-timeout=10000", "--connection-threads=2", "--quota-backend-bytes=50000"];
+        let mut cluster = Cluster::prepare_all(&[&program; 2], flags.map(String::from).into());
+        let Some(small) = limited(cluster.members.remove(1)) else { return };
+        cluster.members.push(small);
+        cluster.start_together().expect("the members start");
+        let peak = Peak::of(&cluster.members[1]);
+        let fleet = Vec::from_iter((0..1_500).map(|_| Client::new(cluster.members[1].url())));
+        for client in &fleet {
+            client.status().await;
+        }
+
+        // A put now waits for its alarm to be committed, and a read for the leader to be confirmed.
+        cluster.members[0].signal(Signal::STOP);
+        let call = async |client: &Client| match is_put {
+            true => client.try_put(put("large", large.clone())).await.is_err(),
+            false => client.kv().range(key_range(&large)).await.is_err(),
+        };
+        assert!(!join_all(fleet.iter().map(call)).await.contains(&false));
+        peak.check();
+    }
+}
+
+#[tokio::test]
 async fn a_queue_of_writes_times_out_only_if_it_does_not_move() {
     let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
     let Some(mut member) = limited(Member::prepare(&tools::server_under_test(), &[])) else { return };
