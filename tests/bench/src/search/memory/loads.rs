@@ -45,7 +45,8 @@ pub enum Load {
         calls: usize,
         bytes: usize,
     },
-    /// A thousand clients put in a loop, until one of them has put a larger value.
+    /// A thousand clients put in a loop, until one of them has put a larger value. Beside a large index, not even
+    /// their waiting calls fit. So they may get "too many requests", and their connections may be closed.
     Flood {
         bytes: usize,
     },
@@ -209,15 +210,22 @@ async fn flood(url: &str, bytes: usize) -> Result<(), Status> {
             client.try_put(request.clone()).await?;
             answered.update(|count| count + 1);
             if answered.get() == CLIENTS / 2 {
-                client.try_put(put("overwritten", vec![b'v'; 4 * bytes])).await?;
+                let larger = client.try_put(put("overwritten", vec![b'v'; 4 * bytes])).await;
                 is_over.set(true);
+                larger?;
             } else if answered.get() > CLIENTS / 2 + 3 * CLIENTS && !is_over.get() {
                 return Err(Status::deadline_exceeded("the flood starves a larger put"));
             }
         }
         Ok(())
     };
-    try_join_all((0..CLIENTS).map(put_in_a_loop)).await.map(drop)
+    let mut ended = join_all((0..CLIENTS).map(put_in_a_loop)).await;
+
+    let is_refusal = |status: &Status| status.message() == EtcdError::RequestTooManyRequests.text();
+    let refused = ended.extract_if(.., |result| result.as_ref().is_err_and(is_refusal)).count();
+    let closed = count_closed(ended)?;
+    println!("    of {CLIENTS} clients of the flood, {refused} were refused and {closed} closed");
+    Ok(())
 }
 
 async fn put_from_fleet(url: &str, connections: usize) -> Result<(), Status> {
