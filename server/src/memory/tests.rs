@@ -16,7 +16,7 @@ use crate::limits::{LARGE_MESSAGE_BYTES_MIN, STALL_TIME_MAX};
 
 const MIB: usize = 1 << 20;
 
-/// It leaves 176 MiB for calls, of which 88 MiB are granted.
+/// It leaves 176 MiB for calls, of which 88 MiB are granted in turn, and up to 44 MiB out of turn.
 const PLAN: MemoryPlan = MemoryPlan { limit: (240_u64 << 20).div_ceil(7) * 8 };
 
 fn budget() -> Arc<Budget> {
@@ -71,13 +71,13 @@ fn memory_that_one_thread_frees_goes_to_the_next_address_on_another() {
     run(async |[first, second]| {
         let mut held = fill(|| first.open(None));
         let certain = fill(|| second.open(None));
-        assert_eq!((held.len(), certain.len()), (88, 12));
+        assert_eq!((held.len(), certain.len()), (101, 12));
 
         let grant = |address: &str| second.open(address.parse().ok()).grant(Pool::Memory, MIB);
         let waiting = ["10.0.0.1:1", "10.0.0.1:2", "10.0.0.2:1"].map(grant);
         settle().await;
         assert!(second.open(None).has_room(Pool::Memory, 10_000), "a small call passes the queue");
-        held.truncate(88 - 12 - 2);
+        held.truncate(101 - 12 - 2);
         settle().await;
         assert_eq!(waiting.map(|grant| grant.now_or_never().is_some()), [true, false, true]);
     });
@@ -134,7 +134,7 @@ fn a_range_passes_those_of_another_connection_and_no_turn_is_lost() {
 fn grants_follow_the_measured_memory_and_the_limit() {
     run(async |[accounts, _]| {
         let account = accounts.open(None);
-        for (limit, anonymous, expected) in [(256, 20, 80), (256, 196, 18), (256, 300, 8), (512, 96, 192)] {
+        for (limit, anonymous, expected) in [(256, 20, 89), (256, 196, 18), (256, 300, 8), (512, 96, 257)] {
             let measured = Measurement { anonymous_bytes: anonymous << 20, ..Measurement::default() };
             account.budget().update(MemoryPlan { limit: limit << 20 }, &measured);
             assert_eq!(fill(|| accounts.open(None)).len(), expected);
