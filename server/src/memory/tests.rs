@@ -175,22 +175,19 @@ fn a_stalled_connection_ends_only_if_others_wait() {
 }
 
 #[test]
-fn short_shortages_do_not_add_up_to_a_stall() {
-    run(async |[accounts, _]| {
-        let held = fill(|| accounts.open("10.0.0.1:1".parse().ok()));
-        for _ in 0..3 {
-            let waiting = accounts.open(None).grant(Pool::Memory, MIB);
-            settle().await;
-            accounts.report();
-            (0..STALL_TIME_MAX.as_secs()).for_each(|_| accounts.close_stalled(Duration::from_secs(1)));
+fn a_waiting_call_ends_a_long_stall_at_once_and_spares_a_short_one() {
+    for (stall_seconds, expected) in [(4, None), (5, Some(ClosingReason::Stalled))] {
+        run(async |[accounts, _]| {
+            let held = fill(|| accounts.open("10.0.0.1:1".parse().ok()));
+            (0..stall_seconds).for_each(|_| accounts.close_stalled(Duration::from_secs(1)));
 
-            drop(waiting);
+            let _waiting = accounts.open(None).grant(Pool::Memory, MIB);
             settle().await;
             accounts.report();
             accounts.close_stalled(Duration::from_secs(1));
-        }
-        assert_eq!(closing(held[0].account()), None);
-    });
+            assert_eq!(closing(held[0].account()), expected);
+        });
+    }
 }
 
 #[test]

@@ -24,7 +24,7 @@ pub enum ClosingReason {
     Evicted,
 }
 
-/// How long a client has hardly sent or read anything while others waited.
+/// How long a client has hardly sent or read anything.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Stall {
     /// [`Account::moved_bytes`] when the stall began.
@@ -32,17 +32,26 @@ pub(super) struct Stall {
     /// What the connection held then. Replies that pile up later do not make its client slower.
     held_bytes: usize,
     time: Duration,
-    /// The value of [`Accounts::sweeps`] at the last check. A sweep in which nobody waits ends the stall.
+    /// The value of [`Accounts::sweeps`] at the last check. Sweeps are left out only while no client has stalled.
     sweep: u64,
 }
 
 impl Accounts {
-    /// Closes the connections that have stalled for [`STALL_TIME_MAX`]. Call it once in each `interval`, and never to
-    /// make up for lost time: while this thread does not run, its clients cannot send or read.
+    /// If calls wait, closes the connections that have stalled for [`STALL_TIME_MAX`]. Call it once in each `interval`,
+    /// and never to make up for lost time: while this thread does not run, its clients cannot send or read.
     pub fn close_stalled(&self, interval: Duration) {
         self.sweeps.update(|sweeps| sweeps + 1);
-        if self.ledger.budget.is_starved() {
-            self.clients().iter().for_each(|account| account.close_if_stalled(interval));
+        if self.ledger.held.get()[Purpose::Transfer as usize] <= SMALL_HOLDING_BYTES {
+            return;
+        }
+
+        // Stalls are timed even while nobody waits. Otherwise a call with a short deadline would never outlast one.
+        let is_starved = self.ledger.budget.is_starved();
+        for account in self.clients() {
+            let held_bytes = account.held.get()[Purpose::Transfer as usize];
+            if account.time_stall(held_bytes, interval) >= STALL_TIME_MAX && is_starved {
+                account.close(Closing { reason: ClosingReason::Stalled, held_bytes });
+            }
         }
     }
 
@@ -120,8 +129,8 @@ impl Account {
         self.connection.borrow().wake_by_ref();
     }
 
-    fn close_if_stalled(&self, interval: Duration) {
-        let held_bytes = self.held.get()[Purpose::Transfer as usize];
+    /// Returns for how long the client has stalled.
+    fn time_stall(&self, held_bytes: usize, interval: Duration) -> Duration {
         let moved_bytes = self.moved_bytes.get();
         let sweep = self.all.sweeps.get();
         let stall = self.stall.get();
@@ -130,11 +139,10 @@ impl Account {
         let has_moved = moved_bytes.wrapping_sub(stall.moved_bytes) >= owed_bytes / 16;
         if owed_bytes <= SMALL_HOLDING_BYTES || has_moved || sweep != stall.sweep + 1 {
             self.stall.set(Stall { moved_bytes, held_bytes, time: Duration::ZERO, sweep });
-        } else if stall.time + interval < STALL_TIME_MAX {
-            self.stall.set(Stall { time: stall.time + interval, sweep, ..stall });
         } else {
-            self.close(Closing { reason: ClosingReason::Stalled, held_bytes });
+            self.stall.set(Stall { time: stall.time + interval, sweep, ..stall });
         }
+        self.stall.get().time
     }
 
     /// Silent clients that hold memory are evicted first, then those that hold most, and last the newest of the rest.
