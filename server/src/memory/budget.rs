@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::log_window::LogWindow;
-use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX, LOGGED_WRITE_BYTES_MIN};
+use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX};
 
 /// A connection is refused more once it holds this many times what is still free.
 pub(super) const HOLDING_PER_FREE_BYTE: usize = 4;
@@ -163,7 +163,7 @@ impl Budget {
         let budget = Self { reports: (0..threads).map(|_| Mutex::default()).collect(), ..Self::default() };
         budget.record_store(store);
         budget.follow_leader(None);
-        budget.log_window_bytes.store(LOGGED_WRITE_BYTES_MIN, Relaxed);
+        budget.log_window_bytes.store(LOGGED_WRITE_BYTES_MAX, Relaxed);
         budget.update(plan, &Measurement { store, ..Measurement::default() });
         budget
     }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::limits::{LOG_QUEUE_TIME, LOGGED_WRITE_BYTES_MIN};
+use crate::limits::{LOG_QUEUE_TIME, LOGGED_WRITE_BYTES_MAX, LOGGED_WRITE_BYTES_MIN};
 
 pub(super) struct LogWindow {
     bytes: usize,
@@ -16,7 +16,7 @@ pub(super) struct LogWindow {
 
 impl Default for LogWindow {
     fn default() -> Self {
-        Self { bytes: LOGGED_WRITE_BYTES_MIN, base_latency: Duration::ZERO }
+        Self { bytes: LOGGED_WRITE_BYTES_MAX, base_latency: Duration::MAX }
     }
 }
 

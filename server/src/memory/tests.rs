@@ -276,7 +276,6 @@ fn the_index_gets_what_connections_and_the_allocator_leave() {
 #[test]
 fn the_log_takes_no_more_than_the_leader_and_the_process_can_hold() {
     let budget = budget();
-    budget.record_applied(16 * MIB, Duration::from_millis(1));
     for (of_leader, anonymous_mib, room_mib) in [(None, 0, 4), (Some(16), 0, 4), (Some(2), 0, 2), (None, 233, 1)] {
         measure(&budget, 0, 0, anonymous_mib);
         budget.follow_leader(of_leader.map(|mib| mib * MIB));
