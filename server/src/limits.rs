@@ -38,7 +38,7 @@ pub const LARGE_MESSAGE_BYTES_MIN: usize = 64 * 1024;
 pub const LARGE_MESSAGE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// From this size on, an unanswered request counts towards the bytes that its connection may buffer. Smaller requests
-/// are limited by the number of calls.
+/// are covered by [`WAITING_CALL_BYTES`], and wait for the log only if their connection has many there.
 pub const COUNTED_REQUEST_BYTES_MIN: usize = 1024;
 
 /// A connection may hold this much of the memory budget without waiting for its turn.

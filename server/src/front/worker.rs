@@ -91,7 +91,7 @@ async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
     }
 }
 
-/// Answers writes, and tells the budget how long the large ones were in the log.
+/// Answers writes, and tells the budget how long they were in the log.
 fn answer_writes(kv: &Kv, replies: Vec<Reply>) {
     if replies.iter().any(|reply| reply.outcome.is_ok()) {
         kv.last_applied.set(Instant::now());

@@ -26,7 +26,9 @@ use tokio::sync::{Notify, oneshot};
 use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, ThreadReport, call_bytes};
 use super::ledger::{Counts, Ledger};
 use super::waiting_line::{SizeClass, WaitingLine};
-use crate::limits::{LARGE_MESSAGE_BYTES_MIN, SMALL_HOLDING_BYTES, SMALL_SORT_BYTES_MAX, WAITING_CALL_BYTES};
+use crate::limits::{
+    COUNTED_REQUEST_BYTES_MIN, LARGE_MESSAGE_BYTES_MIN, SMALL_HOLDING_BYTES, SMALL_SORT_BYTES_MAX, WAITING_CALL_BYTES,
+};
 use closing::Stall;
 pub use closing::{Closing, ClosingReason};
 
@@ -202,9 +204,13 @@ impl Account {
     /// Whether the connection may take `bytes` of a pool without waiting.
     #[inline]
     pub fn has_room(&self, pool: Pool, bytes: usize) -> bool {
-        // Waiting would take more memory than it saves.
-        let is_small = bytes <= WAITING_CALL_BYTES || pool.granted(self.held.get()) + bytes <= SMALL_HOLDING_BYTES;
-        (pool == Pool::Memory && is_small) || self.judge(pool, bytes) == Choice::Take
+        let holds_little = pool.granted(self.held.get()) + bytes <= SMALL_HOLDING_BYTES;
+        let is_small = match pool {
+            // Waiting would take more memory than it saves.
+            Pool::Memory => holds_little || bytes <= WAITING_CALL_BYTES,
+            Pool::Log => holds_little && bytes < COUNTED_REQUEST_BYTES_MIN,
+        };
+        is_small || self.judge(pool, bytes) == Choice::Take
     }
 
     /// Takes `bytes` of a pool, at once or in the connection's turn.

@@ -24,7 +24,7 @@ use kvorum_telemetry::metrics::RequestType;
 use crate::front::services::routes::KvMethod;
 use crate::front::thread::{CallContext, Proposals, Reads, wait_for_room};
 use crate::front::transport::{Call, Responder, Status, add_wait, decode, frame_of_reply, malformed};
-use crate::limits::COUNTED_REQUEST_BYTES_MIN;
+use crate::limits::WAITING_CALL_BYTES;
 use crate::member::core::Core;
 use crate::memory::{Charge, Grant, Pool, Purpose};
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
@@ -45,13 +45,14 @@ pub struct PendingWrite {
     method: GrpcMethod,
     /// Whether this is a physical compaction, which is answered only when its revisions are gone.
     is_physical: bool,
-    /// The room that a large write has in the log, and since when.
+    /// The room that the write has in the log, and since when.
     pub grant: Option<(Charge, Instant)>,
+    _call: Charge,
 }
 
 impl PendingWrite {
-    fn with_grant(self, grant: Charge) -> Self {
-        Self { grant: Some((grant, Instant::now())), ..self }
+    fn with_grant(self, grant: Charge, now: Instant) -> Self {
+        Self { grant: Some((grant, now)), ..self }
     }
 }
 
@@ -60,6 +61,7 @@ pub struct PendingRead {
     call: Call,
     request: ReadRequest,
     respond: Responder,
+    held: Option<Charge>,
 }
 
 enum ReadRequest {
@@ -108,7 +110,7 @@ impl Kv {
             KvMethod::Txn => self.txn(&call, &message, &mut respond),
         };
         match work {
-            Ok(Work::Read(request)) => self.read(PendingRead { call, request, respond }),
+            Ok(Work::Read(request)) => self.read(PendingRead { call, request, respond, held: None }),
             Ok(Work::Write(write)) => self.propose(&call, write, respond),
             Ok(Work::CopyingTxn(write, txn)) => {
                 tokio::task::spawn_local(Rc::clone(self).check_and_propose(call, write, txn, respond));
@@ -129,6 +131,7 @@ impl Kv {
         mut respond: Responder,
     ) {
         let CallContext { core, replies, .. } = &*self.context;
+        let _call = respond.account().charge(Purpose::Call, WAITING_CALL_BYTES);
         let began = Instant::now();
         let room = respond.unless_canceled(wait_for_room(core, cost)).await;
         respond.add_to_record(|record| add_wait(&mut record.waited.database, began.elapsed()));
@@ -216,12 +219,14 @@ impl Kv {
         if is_serializable || self.context.core.is_linearized() {
             return self.answer_read(read, Duration::ZERO, Ok(()));
         }
+        read.held = Some(read.respond.account().charge(Purpose::Call, WAITING_CALL_BYTES));
         self.reads.gather(read.call.deadline, read);
     }
 
     /// Answers a read that may be served, or whose confirmation has failed.
     pub fn answer_read(&self, read: PendingRead, waited: Duration, confirmed: Result<(), Status>) {
-        let PendingRead { call, request, mut respond } = read;
+        let PendingRead { call, request, mut respond, held } = read;
+        drop(held);
         respond.add_to_record(|record| add_wait(&mut record.waited.confirmation, waited));
         let CallContext { core, callers, .. } = &*self.context;
         let permitted = confirmed.and_then(|()| match &request {
@@ -255,33 +260,29 @@ impl Kv {
         let fresh = respond.record().filter(|record| record.waited.login == 0 && record.waited.database == 0);
         let now = fresh.map_or_else(Instant::now, |record| record.began);
         let deadline = write_deadline(core, now, call.deadline);
-        let write = PendingWrite { respond, deadline, method, is_physical, grant: None };
+        let grant = respond.account().grant(Pool::Log, data.len() + nested_bytes);
+        let _call = respond.account().charge(Purpose::Call, WAITING_CALL_BYTES);
+        let write = PendingWrite { respond, deadline, method, is_physical, grant: None, _call };
 
-        let weight = data.len() + nested_bytes;
-        if weight < COUNTED_REQUEST_BYTES_MIN {
-            return self.proposals.gather(id, data, deadline, requester, write);
+        if let Grant::Ready(Some(grant)) = grant {
+            return self.proposals.gather(id, data, deadline, requester, write.with_grant(grant, now));
         }
         let this = Rc::clone(self);
         let propose = move |write: PendingWrite| this.proposals.gather(id, data, write.deadline, requester, write);
-        self.in_turn(weight, write, call.deadline, propose);
+        self.in_turn(grant, write, call.deadline, propose);
     }
 
-    /// Calls `propose` when the log has room for a write of this weight.
+    /// Calls `propose` when the log has room for the write.
     ///
     /// The member's timeout is for a cluster that does not work, not for a long queue. So while a write waits, its
     /// timeout counts from the last write that was applied. The caller's own deadline always holds.
     fn in_turn(
         self: &Rc<Self>,
-        weight: usize,
+        mut grant: Grant,
         mut write: PendingWrite,
         call_deadline: Option<Instant>,
         propose: impl FnOnce(PendingWrite) + 'static,
     ) {
-        let mut grant = match write.respond.account().grant(Pool::Log, weight) {
-            Grant::Ready(Some(grant)) => return propose(write.with_grant(grant)),
-            awaited => awaited,
-        };
-
         let this = Rc::clone(self);
         tokio::task::spawn_local(async move {
             let CallContext { core, replies, .. } = &*this.context;
@@ -293,7 +294,7 @@ impl Kv {
 
                 write.deadline = write_deadline(core, this.last_applied.get(), call_deadline).max(write.deadline);
                 match turn {
-                    Ok(grant) => return propose(write.with_grant(grant)),
+                    Ok(grant) => return propose(write.with_grant(grant, Instant::now())),
                     Err(_) if write.deadline > Instant::now() => {}
                     Err(_) => return replies.fail(write.method, write.respond, EtcdError::Timeout),
                 }

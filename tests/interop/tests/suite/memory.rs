@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::client::{key_range, put, watch_all, whole_range};
@@ -261,7 +262,7 @@ async fn calls_that_outlive_their_connections_do_not_fill_a_member_without_a_maj
     let large = "k".repeat(60_000);
     for is_put in [true, false] {
         let program = Program::new("m", &tools::server_under_test());
-        let flags = ["--election-timeout=10000", "--connection-threads=2", "--quota-backend-bytes=50000"];
+        let flags = ["--election-timeout=3000", "--connection-threads=2", "--quota-backend-bytes=50000"];
         let mut cluster = Cluster::prepare_all(&[&program; 2], flags.map(String::from).into());
         let Some(small) = limited(cluster.members.remove(1)) else { return };
         cluster.members.push(small);
@@ -281,6 +282,24 @@ async fn calls_that_outlive_their_connections_do_not_fill_a_member_without_a_maj
         assert!(!join_all(fleet.iter().map(call)).await.contains(&false));
         peak.check();
     }
+}
+
+#[tokio::test]
+async fn small_puts_that_wait_for_a_stalled_disk_do_not_fill_the_memory() {
+    let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
+    let Some(mut member) = limited(Member::prepare(&tools::server_under_test(), &FLAGS[1..])) else { return };
+    member.set_disk(&disk);
+    member.restart().expect("the member starts");
+    let peak = Peak::of(&member);
+    let clients = Vec::from_iter((0..50).map(|_| Client::new(member.url())));
+
+    disk.stall("wal");
+    let request = put("small", vec![b'v'; 100]);
+    let puts = clients.iter().cycle().take(100_000).map(|client| client.try_put(request.clone()));
+    let mut puts = FuturesUnordered::from_iter(puts);
+    let refusal = puts.next().await.expect("there are puts").expect_err("the disk has stalled");
+    assert_eq!(refusal.message(), EtcdError::RequestTooManyRequests.text());
+    peak.check();
 }
 
 #[tokio::test]

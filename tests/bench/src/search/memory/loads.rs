@@ -100,6 +100,7 @@ impl Load {
         let is_stalled = random.chance(500);
         match random.below(8) {
             0 if connections == 300 && is_stalled => Self::Fleet { connections: pick(random, &[3_000, 6_000]) },
+            0 if is_stalled => Self::Puts { connections: 10 * connections, calls: 5_000, bytes: 900 },
             0 | 1 => Self::Puts { connections, calls: 300, bytes: pick(random, &[5_000, 60_000, 300_000, 1_000_000]) },
             2 => Self::Reads { connections, calls: 300, is_stalled },
             3 => Self::Lists { connections: connections.min(100), is_stalled },
