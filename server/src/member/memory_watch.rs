@@ -12,7 +12,7 @@ use super::defragmentation::Defragmentation;
 use super::outlook::MEASURING_INTERVAL;
 use super::reclaim;
 use crate::allocator;
-use crate::memory::{Budget, Measurement, Stranded, danger};
+use crate::memory::{Budget, Measurement, Stranded, ceiling, danger};
 
 /// The memory is measured again before a process that grows at this rate could be in danger, within these intervals.
 const GROWTH_BYTES_PER_MILLISECOND: u64 = 2 << 20;
@@ -69,6 +69,7 @@ fn measure(core: &Core, plan: MemoryPlan) -> Measurement {
         withheld_bytes: core.archive.as_ref().map_or(0, |archive| archive.tail.bytes_max() as u64),
         anonymous_bytes: used.map_or(0, |bytes| bytes + socket_bytes),
         socket_bytes,
+        is_cache_stuck: false,
     }
 }
 
@@ -84,11 +85,17 @@ fn update_budget(
     let stranded_bytes = stranded.update(&measured, budget.call_bytes() as u64).saturating_sub(plan.reserve() / 2);
     measured.withheld_bytes += stranded_bytes;
 
+    // Cached values give way before any client does.
+    let value_bytes_max = Budget::value_bytes_max(plan, &measured).min(core.config.store.value_budget_bytes);
+    if reader.set_value_budget(value_bytes_max, ceiling(plan).saturating_sub(measured.anonymous_bytes)) {
+        measured = Measurement { withheld_bytes: measured.withheld_bytes, ..measure(core, plan) };
+    }
+    measured.is_cache_stuck = measured.store.value_bytes > value_bytes_max;
+
     budget.record_store(measured.store);
     budget.update(plan, &measured);
     budget.follow_leader(core.leader_write_bytes_max());
     core.quota_alarm.room_measured.notify_waiters();
-    reader.set_value_budget(Budget::value_bytes_max(plan, &measured).min(core.config.store.value_budget_bytes));
 
     if stranded_bytes > plan.calls_min() && core.is_index_full() {
         warnings.report(|repeated| {

@@ -31,7 +31,7 @@ fn lasting_ceiling(plan: MemoryPlan) -> u64 {
 
 /// The measured memory up to which calls and the index may grow. The rest is left for the page cache, and for entries
 /// that are committed already.
-pub(super) fn ceiling(plan: MemoryPlan) -> u64 {
+pub fn ceiling(plan: MemoryPlan) -> u64 {
     plan.limit - plan.reserve() / 4
 }
 
@@ -105,6 +105,8 @@ pub struct Measurement {
     pub anonymous_bytes: u64,
     /// The part of `anonymous_bytes` that the kernel has for sockets.
     pub socket_bytes: u64,
+    /// Whether the cached values exceed their limit, and cannot be freed for now.
+    pub is_cache_stuck: bool,
 }
 
 impl Measurement {
@@ -141,7 +143,6 @@ pub struct Budget {
     streams_max: AtomicUsize,
     is_exhausted: AtomicBool,
     socket_bytes: AtomicU64,
-    value_bytes: AtomicU64,
     unmeasured_bytes_max: AtomicUsize,
     overruns: AtomicU64,
     /// The memory of the process at the last overrun, or any lower measurement since.
@@ -194,20 +195,19 @@ impl Budget {
         self.connections_max.store((connections + further_connections).max(CONNECTIONS_MIN), Relaxed);
 
         let planned = plan.index_max().min(plan.shared().saturating_sub(stream_bytes)).saturating_sub(withheld_bytes);
-        let at_ceiling = share(store.index_bytes + store.value_bytes + call_bytes, ceiling(plan));
+        let cache_bytes = if measured.is_cache_stuck { 0 } else { store.value_bytes };
+        let at_ceiling = share(store.index_bytes + cache_bytes + call_bytes, ceiling(plan));
         self.index_max.store(planned.clamp(plan.calls_min(), at_ceiling), Relaxed);
 
         self.changed.notify_waiters();
 
         self.socket_bytes.store(measured.socket_bytes, Relaxed);
-        self.value_bytes.store(store.value_bytes, Relaxed);
         self.guard_process(measured.anonymous_bytes.saturating_sub(measured.socket_bytes));
     }
 
     /// Takes note of the process's memory according to the system, and signals an overrun if it is about to run out.
     pub(super) fn guard_process(&self, anonymous_bytes: u64) {
-        // Cached values give way before any connection is closed.
-        let used = (anonymous_bytes + self.socket_bytes.load(Relaxed)).saturating_sub(self.value_bytes.load(Relaxed));
+        let used = anonymous_bytes + self.socket_bytes.load(Relaxed);
         let plan = self.plan();
         let step = plan.reserve() / 100;
 

@@ -423,7 +423,9 @@ fn a_thread_that_reads_often_finds_an_overrun_by_itself() {
 fn cached_values_give_way_first() {
     let (budget, plan) = (budget(), MemoryPlan { limit: 512 << 20 });
     let store = Resident { value_bytes: 64 << 20, ..Resident::default() };
-    for (anonymous_mib, values_mib, is_overrun) in [(100, 320, false), (500, 40, false), (560, 0, true)] {
+    for (anonymous_mib, values_mib, is_overrun) in
+        [(100, 320, false), (488, 56, false), (500, 40, true), (560, 0, true)]
+    {
         let measured = Measurement { store, anonymous_bytes: anonymous_mib << 20, ..Measurement::default() };
         let overrun = budget.overrun.notified();
         budget.update(plan, &measured);

@@ -297,28 +297,37 @@ impl Index {
         });
     }
 
-    /// Frees the values of one chunk of keys, from key `from` on, and adds the memory that these keys still take to
-    /// `kept_bytes`. Returns the key to continue with, or `None` at the end of the index.
-    pub(crate) fn free_some_values(&mut self, from: &[u8], kept_bytes: &mut u64) -> Option<Box<[u8]>> {
-        let mut has_freed = false;
+    /// Frees those values of one chunk of keys, from key `from` on, that `is_meant` chooses. Returns the key to
+    /// continue with, or `None` at the end of the index.
+    pub(crate) fn free_some_values(
+        &mut self,
+        from: &[u8],
+        mut is_meant: impl FnMut(&KeyEntry) -> bool,
+    ) -> Option<Box<[u8]>> {
+        let mut has_begun = false;
         self.keys.change_slices(from, Bound::Unbounded, |entries| {
-            if has_freed && let Some(next) = entries.first() {
+            if has_begun && let Some(next) = entries.first() {
                 return ControlFlow::Break(next.key().into());
             }
             for entry in entries {
-                self.value_bytes -= entry.value_bytes();
-                entry.free_value();
-                *kept_bytes += entry.memory_bytes() as u64;
-                has_freed = true;
+                if is_meant(entry) {
+                    self.value_bytes -= entry.value_bytes();
+                    entry.free_value();
+                }
+                has_begun = true;
             }
             ControlFlow::Continue(())
         })
     }
 
-    /// Frees cached values like [`Self::free_some_values`], so that the index of the leader's snapshot fits.
+    /// Frees cached values like [`Self::free_some_values`], so that the index of the leader's snapshot fits. Adds
+    /// the memory that the keys still take to `kept_bytes`.
     pub(crate) fn give_up_some_values(&mut self, from: &[u8], kept_bytes: &mut u64) -> Option<Box<[u8]>> {
         let before = self.value_bytes;
-        let next = self.free_some_values(from, kept_bytes);
+        let next = self.free_some_values(from, |entry| {
+            *kept_bytes += entry.memory_bytes() as u64;
+            true
+        });
         *self.freed_value_bytes.get_or_insert(0) += before - self.value_bytes;
         next
     }

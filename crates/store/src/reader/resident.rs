@@ -4,6 +4,9 @@ use parking_lot::RwLockWriteGuard;
 
 use super::Reader;
 
+/// A cached value counts as small if it has fewer than this many bytes for each byte of its key.
+const SMALL_VALUE_BYTES_PER_KEY_BYTE: u64 = 8;
+
 /// A second index of this size matters little beside the memory that every member needs.
 const SMALL_INDEX_BYTES: u64 = 8 * 1024 * 1024;
 
@@ -32,18 +35,32 @@ impl Reader {
         }
     }
 
-    /// Changes the value budget, and frees the values beyond it.
-    pub fn set_value_budget(&self, bytes_max: u64) {
-        if self.shared.index.read().value_bytes_max == bytes_max {
-            return;
+    /// Changes the value budget, and frees the values beyond it. Returns whether it has freed any.
+    ///
+    /// A cached value contains its key, so freeing it allocates a copy of the key. And the allocator gets a page back
+    /// only when all values on it are gone. So small values are freed all at once, and only if the process has the
+    /// `spare_bytes` for that. Until then, they can exceed the budget.
+    pub fn set_value_budget(&self, bytes_max: u64, spare_bytes: u64) -> bool {
+        let index = self.shared.index.read();
+        let before = index.value_bytes();
+        let frees_small = before > bytes_max && before <= spare_bytes;
+        if index.value_bytes_max == bytes_max && !frees_small {
+            return false;
         }
+        drop(index);
+
         let mut index = self.shared.index.write();
-        index.value_bytes_max = bytes_max;
+        let has_fallen = std::mem::replace(&mut index.value_bytes_max, bytes_max) > bytes_max;
         let mut next = Some(Box::default());
-        while let Some(from) = next.filter(|_| index.value_bytes() > bytes_max) {
-            next = index.free_some_values(&from, &mut 0);
+        while let Some(from) = next.filter(|_| frees_small || (has_fallen && index.value_bytes() > bytes_max)) {
+            let frees_large = index.value_bytes() > bytes_max;
+            next = index.free_some_values(&from, |entry| {
+                let is_small = entry.value_bytes() < SMALL_VALUE_BYTES_PER_KEY_BYTE * entry.key().len() as u64;
+                if is_small { frees_small } else { frees_large }
+            });
             RwLockWriteGuard::bump(&mut index);
         }
+        index.value_bytes() < before
     }
 
     /// Frees the values that the index holds, to make room for the index of a received database. Reads get slower, but
