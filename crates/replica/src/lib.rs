@@ -87,6 +87,9 @@ pub struct ReplicaConfig {
     /// Proposals wait while more bytes of applied changes than this wait for the next commit of the database. See
     /// [`limits::DATABASE_BACKLOG_BYTES_MAX`].
     pub database_backlog_bytes_max: usize,
+    /// The member takes no entries from other members while more bytes of committed entries than this wait to be
+    /// applied. At most [`limits::UNAPPLIED_BYTES_MAX`].
+    pub unapplied_bytes_max: usize,
 }
 
 impl ReplicaConfig {
@@ -101,6 +104,7 @@ impl ReplicaConfig {
             unsynced_entries_max: limits::UNSYNCED_ENTRIES_MAX,
             unsynced_bytes_max: limits::UNSYNCED_BYTES_MAX,
             database_backlog_bytes_max: limits::DATABASE_BACKLOG_BYTES_MAX,
+            unapplied_bytes_max: limits::UNAPPLIED_BYTES_MAX,
         }
     }
 }

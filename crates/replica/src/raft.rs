@@ -104,8 +104,8 @@ pub struct Raft<W> {
     /// The index of the last snapshot that replaced the log. Configuration changes that the state machine reports up to
     /// this index are obsolete.
     restored_index: LogIndex,
-    /// The state machine has more than `UNAPPLIED_BYTES_MAX` of committed entries to apply.
-    is_machine_full: bool,
+    /// The committed entries that the state machine has yet to apply, as of the last step.
+    unapplied_bytes: usize,
     /// This member has asked for any successor, because it stops or cannot serve. It does not want to lead.
     is_retiring: bool,
     is_stopped: bool,
@@ -138,7 +138,7 @@ impl<W> Raft<W> {
             leading_term: None,
             ticks_as_leader: 0,
             restored_index: LogIndex::default(),
-            is_machine_full: false,
+            unapplied_bytes: 0,
             is_retiring: false,
             is_stopped: false,
             config,
@@ -277,7 +277,7 @@ impl<W> Raft<W> {
         }
 
         self.consensus.handle_applied(applied);
-        self.is_machine_full = shared.is_full();
+        self.unapplied_bytes = shared.unapplied_bytes();
 
         // Applied entries stay in memory only in case this member becomes the leader, which it cannot while it lacks
         // committed entries.
@@ -326,7 +326,7 @@ impl<W> Raft<W> {
     }
 
     fn is_store_behind(&self) -> bool {
-        self.is_machine_full || self.stalls.is_database_full
+        self.unapplied_bytes > self.config.unapplied_bytes_max || self.stalls.is_database_full
     }
 
     fn pass_to_consensus(&mut self, message: raftpb::Message, output: &mut RaftOutput<W>) {

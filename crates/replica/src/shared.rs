@@ -10,7 +10,6 @@ use kvorum_node::{LeaseTimers, LogEntry};
 use kvorum_store::LeaseRules;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::limits::UNAPPLIED_BYTES_MAX;
 use crate::proposals::Waiters;
 
 /// Work that raft hands to the state machine, in order.
@@ -119,11 +118,6 @@ impl<W> SharedReplica<W> {
 
     pub(crate) fn record_taken(&self, entry: &LogEntry) {
         self.unapplied_bytes.fetch_sub(entry.data.len(), Ordering::Relaxed);
-    }
-
-    /// Whether so many bytes of committed entries wait to be applied that raft must accept no new entries.
-    pub(crate) fn is_full(&self) -> bool {
-        self.unapplied_bytes() > UNAPPLIED_BYTES_MAX
     }
 
     /// The bytes of committed entries that wait to be applied.

@@ -172,6 +172,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
         unsynced_entries_max: config.requests.proposal_limits.count,
         unsynced_bytes_max: config.requests.proposal_limits.bytes,
         database_backlog_bytes_max: write_stage,
+        unapplied_bytes_max: 4 * write_stage,
         ..ReplicaConfig::new(config.cluster.election_timeout)
     };
 

@@ -8,7 +8,7 @@ use kvorum_node::Role;
 use super::changes::change_in;
 use super::{Raft, RaftOutput};
 use crate::forwarded::ForwardedMessages;
-use crate::limits::{COMMIT_APPLY_GAP_MAX, COMMIT_APPLY_GAP_PRIORITY_MAX, PROPOSALS_DEFERRED_MAX};
+use crate::limits::{COMMIT_APPLY_GAP_MAX, COMMIT_APPLY_GAP_PRIORITY_MAX, PROPOSALS_DEFERRED_MAX, UNAPPLIED_BYTES_MAX};
 use crate::proposals::{NotExecuted, Proposed};
 use crate::requests::{self, Proposal};
 use crate::shared::SharedReplica;
@@ -48,7 +48,7 @@ impl<W> Raft<W> {
         let consensus = &self.consensus;
         let gap = consensus.commit_index() - consensus.applied_index();
         let deferred_bytes: usize = self.admission.deferred.iter().map(|proposal| proposal.data.len()).sum();
-        let is_full = self.is_machine_full
+        let is_full = self.unapplied_bytes > UNAPPLIED_BYTES_MAX
             || self.admission.deferred.len() >= PROPOSALS_DEFERRED_MAX
             || self.is_log_behind(deferred_bytes);
         let takes_revocations = self.config.prioritizes_revocations && gap <= COMMIT_APPLY_GAP_PRIORITY_MAX;

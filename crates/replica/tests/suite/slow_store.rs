@@ -90,6 +90,11 @@ fn revocations_are_accepted_longer_than_other_requests() {
 
 #[test]
 fn a_follower_drops_appends_while_its_backlog_is_full() {
+    check_backlog_of_follower(config(), ENTRIES);
+    check_backlog_of_follower(ReplicaConfig { unapplied_bytes_max: ENTRY_BYTES, ..config() }, 1);
+}
+
+fn check_backlog_of_follower(config: ReplicaConfig, entries: usize) {
     let conf_state = raftpb::ConfState { voters: vec![1, 2, 3], ..raftpb::ConfState::default() };
     let hard_state = HardState { term: Term(2), vote: Some(MemberId(2)), commit: LogIndex(0) };
     let start = Start::Restart {
@@ -99,7 +104,7 @@ fn a_follower_drops_appends_while_its_backlog_is_full() {
         entries: Vec::new(),
         applied: LogIndex(0),
     };
-    let mut member = Member::new(start);
+    let mut member = Member::with_id(1, start, config);
     let data = large_put();
     // Each append commits its own entry too. Returns the acknowledged index, if there is a response.
     let append = |member: &mut Member, index: u64| {
@@ -120,12 +125,12 @@ fn a_follower_drops_appends_while_its_backlog_is_full() {
         assert_eq!(output.refused_messages, []);
         output.messages.last().and_then(|message| message.index)
     };
-    let last = ENTRIES as u64;
+    let last = entries as u64;
     for index in 1..=last {
         assert_eq!(append(&mut member, index), Some(index));
     }
     assert_eq!(append(&mut member, last + 1), None);
-    assert_eq!(apply(&mut member), ENTRIES);
+    assert_eq!(apply(&mut member), entries);
     assert_eq!(append(&mut member, last + 1), Some(last + 1));
 }
 
