@@ -10,6 +10,8 @@ mod grpc;
 mod outlook;
 pub mod process;
 
+use std::net::IpAddr;
+
 use client_requests::ClientRequests;
 use durations::Durations;
 pub use durations::{RequestDurations, RequestType, is_proposal_failure};
@@ -74,6 +76,10 @@ pub struct Labels {
     pub peers: Vec<std::sync::Arc<PeerMetrics>>,
     /// Reserves, and the incidents of the last hour.
     pub outlook: kvorum_api::kvorumpb::Outlook,
+    /// While calls wait for memory, the client address that holds most, and its bytes.
+    pub holding_address: Option<(IpAddr, usize)>,
+    /// The client address with most waiting calls, and their number.
+    pub waiting_address: Option<(IpAddr, usize)>,
 }
 
 macro_rules! metrics {
@@ -322,6 +328,7 @@ impl Metrics {
         let mut page = Page::new();
         self.render_labelled(&mut page, facts);
         Self::render_alarms(&mut page, &facts.alarms);
+        Self::render_memory_clients(&mut page, facts);
         self.render_fields(&mut page);
         let help = "Read transactions that are open on the backend. Reads of values in memory need none.";
         self.open_read_transactions.render(&mut page, "etcd_mvcc_db_open_read_transactions", "gauge", help);
@@ -371,6 +378,19 @@ impl Metrics {
             let labels = labels(&[("alarm_type", kind), ("server_id", member)]);
             page.sample("etcd_debugging_server_alarms", &labels, 1.0);
         }
+    }
+
+    fn render_memory_clients(page: &mut Page, facts: &Labels) {
+        let mut render = |name, help, client: Option<(IpAddr, usize)>| {
+            page.family(name, "gauge", help);
+            if let Some((address, amount)) = client {
+                page.sample(name, &labels(&[("client", &address.to_string())]), amount as f64);
+            }
+        };
+        let help = "While calls wait, the memory of the client address whose calls hold most, in bytes.";
+        render("kvorum_memory_top_holder_bytes", help, facts.holding_address);
+        let help = "Waiting calls of the client address that has most of them.";
+        render("kvorum_memory_top_waiter_calls", help, facts.waiting_address);
     }
 
     fn render_health_checks(&self, page: &mut Page) {

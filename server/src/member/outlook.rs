@@ -336,12 +336,16 @@ impl Observer {
     fn memory_reserves(&self) -> Vec<Reserve> {
         let budget = &self.core.budget;
         let waiting: usize = budget.reports().map(|report| report.waiting_calls).sum();
-        let detail = match budget.reports().map(|report| report.holder).max() {
+        let mut detail = match budget.reports().map(|report| report.holder).max() {
             Some((bytes @ 1.., Some(client))) => {
                 format!("{client} holds {}, and {waiting} calls wait", units::size(bytes as u64))
             }
             _ => String::new(),
         };
+        if let (Some((waiter, _)), Some((holder, bytes))) = (budget.waiting_address(), budget.holding_address()) {
+            detail += &format!(", most from {waiter}; all connections of {holder} hold {}", units::size(bytes as u64));
+        }
+
         let of_calls = |name, used: usize, limit: usize| Reserve {
             detail: detail.clone(),
             ..reserve(Kind::Buffers, name, used as u64, limit as u64)

@@ -23,7 +23,7 @@ use kvorum_config::limits::BufferLimits;
 use slab::Slab;
 use tokio::sync::{Notify, oneshot};
 
-use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, ThreadReport, call_bytes};
+use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, ThreadReport, call_bytes, largest_sum};
 use super::ledger::{Counts, Ledger};
 use super::waiting_line::{SizeClass, WaitingLine};
 use crate::limits::{
@@ -61,6 +61,13 @@ pub struct Accounts {
 struct Waiter {
     account: Weak<Account>,
     grant: oneshot::Sender<Charge>,
+}
+
+impl Waiter {
+    /// `None` if the call has given up.
+    fn live_account(&self) -> Option<Rc<Account>> {
+        self.account.upgrade().filter(|_| !self.grant.is_closed())
+    }
 }
 
 impl Accounts {
@@ -119,17 +126,27 @@ impl Accounts {
     /// Forgets calls that have given up, and tells the member who holds memory and how many wait. Call it regularly.
     pub fn report(&self) {
         let mut queues = self.queues.borrow_mut();
-        queues.iter_mut().for_each(|queue| queue.retain(|waiter| !waiter.grant.is_closed()));
+        let mut waiting = Vec::new();
+        for queue in queues.iter_mut() {
+            queue.retain(|waiter| {
+                let account = waiter.live_account();
+                waiting.extend(account.as_ref().and_then(|account| account.address()));
+                account.is_some()
+            });
+        }
 
         // Search the connections for the largest user of memory only if this thread's calls use much of it.
         let clients = if self.bytes() >= LARGE_MESSAGE_BYTES_MIN { self.clients() } else { Vec::new() };
-        let largest = clients.into_iter().max_by_key(|account| account.transient_bytes());
+        let largest = clients.iter().max_by_key(|account| account.transient_bytes());
+        let holdings = clients.iter().filter_map(|account| Some((account.address()?, account.transient_bytes())));
 
         *self.ledger.budget.reports[self.thread].lock() = ThreadReport {
             bytes: self.bytes(),
             waiting_calls: queues.iter().map(WaitingLine::len).sum(),
             is_starved: self.is_starved[Pool::Memory as usize].get(),
             holder: largest.map_or((0, None), |largest| (largest.transient_bytes(), largest.client)),
+            holding_address: largest_sum(holdings),
+            waiting_address: largest_sum(waiting.into_iter().map(|address| (address, 1))),
         };
     }
 
@@ -145,8 +162,7 @@ impl Accounts {
     fn grant_in_turns(&self, pool: Pool) {
         let is_starved = &self.is_starved[pool as usize];
         let choose = |bytes, waiter: &Waiter| {
-            let account = waiter.account.upgrade().filter(|_| !waiter.grant.is_closed());
-            let choice = account.map_or(Choice::Take, |account| account.judge(pool, bytes));
+            let choice = waiter.live_account().map_or(Choice::Take, |account| account.judge(pool, bytes));
             is_starved.update(|is_starved| is_starved || choice == Choice::Wait);
             choice
         };

@@ -7,7 +7,8 @@
 //! But no count is exact: the allocator rounds up and leaves gaps, and libraries have buffers of their own. So one rule
 //! comes before the plan: **beyond a small floor, a share grows only while the measured process is below its ceiling**.
 
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
@@ -125,6 +126,17 @@ pub struct ThreadReport {
     pub is_starved: bool,
     /// The bytes of the connection that holds most, and its client.
     pub holder: (usize, Option<SocketAddr>),
+    /// The client address whose calls hold most bytes.
+    pub holding_address: Option<(IpAddr, usize)>,
+    /// The client address with most waiting calls.
+    pub waiting_address: Option<(IpAddr, usize)>,
+}
+
+/// The address whose amounts add up to most, with their sum.
+pub(super) fn largest_sum(amounts: impl IntoIterator<Item = (IpAddr, usize)>) -> Option<(IpAddr, usize)> {
+    let mut sums = BTreeMap::new();
+    amounts.into_iter().for_each(|(address, amount)| *sums.entry(address).or_default() += amount);
+    sums.into_iter().max_by_key(|(_, sum)| *sum)
 }
 
 #[derive(Default)]
@@ -402,6 +414,16 @@ impl Budget {
 
     pub fn reports(&self) -> impl Iterator<Item = ThreadReport> {
         self.reports.iter().map(|report| *report.lock())
+    }
+
+    /// The client address whose calls hold most bytes. Only threads on which it holds most are counted.
+    pub fn holding_address(&self) -> Option<(IpAddr, usize)> {
+        largest_sum(self.reports().filter_map(|report| report.holding_address))
+    }
+
+    /// The client address with most waiting calls. Only threads on which it has most are counted.
+    pub fn waiting_address(&self) -> Option<(IpAddr, usize)> {
+        largest_sum(self.reports().filter_map(|report| report.waiting_address))
     }
 
     /// Whether a call waits for memory that other connections hold.

@@ -58,7 +58,7 @@ impl<T> WaitingLine<T> {
         Some((bytes, call))
     }
 
-    pub(super) fn retain(&mut self, keep: impl Fn(&T) -> bool) {
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
         self.queues.iter_mut().for_each(|queue| queue.retain(|(_, call)| keep(call)));
     }
 }

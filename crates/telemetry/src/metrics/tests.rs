@@ -6,6 +6,8 @@ use std::time::Duration;
 
 fn facts() -> Labels {
     Labels {
+        holding_address: Some(([127, 0, 0, 1].into(), 1_000_000)),
+        waiting_address: Some(([127, 0, 0, 2].into(), 3)),
         known_peers: vec![("8e9e05c52164694d".to_owned(), true)],
         server_id: "8e9e05c52164694d".to_owned(),
         cluster_version: Some("3.7".to_owned()),

@@ -69,6 +69,7 @@ impl HealthSource for Core {
     fn metric_labels(&self) -> Labels {
         let membership = self.reader.members();
         let members = membership.members.keys().map(|id| (to_hex(*id), true));
+        let waiting_address = self.budget.waiting_address();
         Labels {
             known_peers: members.chain(membership.removed.iter().map(|id| (to_hex(*id), false))).collect(),
             server_id: to_hex(self.config.member_id),
@@ -77,6 +78,8 @@ impl HealthSource for Core {
             peers: self.peer_metrics(),
             alarms: self.reader.alarms().iter().map(alarm_labels).collect(),
             outlook: self.records.outlook.report(unix_now()),
+            holding_address: waiting_address.and(self.budget.holding_address()),
+            waiting_address,
         }
     }
 

@@ -493,6 +493,9 @@ async fn a_fleet_reads_one_large_key_beside_clients_that_never_read() {
     let fleet = Vec::from_iter((0..150).map(|_| read(65_535)));
     let waiting = || http::metric(member.url(), "kvorum_memory_waiting_calls");
     until_value("calls wait", waiting, |calls| *calls > Some(0.0)).await;
+    for name in ["kvorum_memory_top_holder_bytes", "kvorum_memory_top_waiter_calls"] {
+        assert!(http::metric(member.url(), &format!(r#"{name}{{client="127.0.0.1"}}"#)) > Some(0.0), "{name}");
+    }
     assert_eq!(member.client().get("small").await.as_deref(), Some("1"));
 
     for reply in join_all(fleet).await {
