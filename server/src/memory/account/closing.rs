@@ -27,9 +27,9 @@ pub enum ClosingReason {
 /// How long a client has hardly sent or read anything.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Stall {
-    /// [`Account::moved_bytes`] when the stall began.
+    /// [`Account::moved_bytes`] at the last check.
     moved_bytes: usize,
-    /// What the connection held then. Replies that pile up later do not make its client slower.
+    /// What the connection held when the stall began. Replies that pile up later do not make its client slower.
     held_bytes: usize,
     time: Duration,
     /// The value of [`Accounts::sweeps`] at the last check. Sweeps are left out only while no client has stalled.
@@ -129,20 +129,23 @@ impl Account {
         self.connection.borrow().wake_by_ref();
     }
 
-    /// Returns for how long the client has stalled.
+    /// Returns for how long the client has stalled. Moving a sixteenth of what it holds makes up for a whole
+    /// [`STALL_TIME_MAX`].
     fn time_stall(&self, held_bytes: usize, interval: Duration) -> Duration {
         let moved_bytes = self.moved_bytes.get();
         let sweep = self.all.sweeps.get();
-        let stall = self.stall.get();
+        let last = self.stall.get();
 
-        let owed_bytes = held_bytes.min(stall.held_bytes);
-        let has_moved = moved_bytes.wrapping_sub(stall.moved_bytes) >= owed_bytes / 16;
-        if owed_bytes <= SMALL_HOLDING_BYTES || has_moved || sweep != stall.sweep + 1 {
-            self.stall.set(Stall { moved_bytes, held_bytes, time: Duration::ZERO, sweep });
-        } else {
-            self.stall.set(Stall { time: stall.time + interval, sweep, ..stall });
+        let owed_bytes = held_bytes.min(last.held_bytes);
+        let mut time = Duration::ZERO;
+        if owed_bytes > SMALL_HOLDING_BYTES && sweep == last.sweep + 1 {
+            let sixteenths = 16.0 * moved_bytes.wrapping_sub(last.moved_bytes) as f64 / owed_bytes as f64;
+            time = (last.time + interval).saturating_sub(STALL_TIME_MAX.mul_f64(sixteenths)).min(STALL_TIME_MAX);
         }
-        self.stall.get().time
+
+        let held_bytes = if time.is_zero() { held_bytes } else { owed_bytes };
+        self.stall.set(Stall { moved_bytes, held_bytes, time, sweep });
+        time
     }
 
     /// Silent clients that hold memory are evicted first, then those that hold most, and last the newest of the rest.
