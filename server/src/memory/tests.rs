@@ -72,6 +72,8 @@ fn memory_that_one_thread_frees_goes_to_the_next_address_on_another() {
         let mut held = fill(|| first.open(None));
         let certain = fill(|| second.open(None));
         assert_eq!((held.len(), certain.len()), (101, 12));
+        // The last call of `fill` has given up, and must not keep a place in the queue.
+        second.report();
 
         let grant = |address: &str| second.open(address.parse().ok()).grant(Pool::Memory, MIB);
         let waiting = ["10.0.0.1:1", "10.0.0.1:2", "10.0.0.2:1"].map(grant);

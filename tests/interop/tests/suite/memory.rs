@@ -298,7 +298,10 @@ async fn small_puts_that_wait_for_a_stalled_disk_do_not_fill_the_memory() {
     let puts = clients.iter().cycle().take(100_000).map(|client| client.try_put(request.clone()));
     let mut puts = FuturesUnordered::from_iter(puts);
     let refusal = puts.next().await.expect("there are puts").expect_err("the disk has stalled");
-    assert_eq!(refusal.message(), EtcdError::RequestTooManyRequests.text());
+    // Even refused calls take memory in HTTP/2, so the member may have to close connections too.
+    if refusal.message() != EtcdError::RequestTooManyRequests.text() {
+        member.until_logged("closed a client connection").await;
+    }
     peak.check();
 }
 
