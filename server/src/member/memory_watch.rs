@@ -73,6 +73,24 @@ fn measure(core: &Core, plan: MemoryPlan) -> Measurement {
     }
 }
 
+/// Frees the cached values that no longer fit, so that they give way before any client does. Returns the measurement
+/// after that.
+fn limit_cache(core: &Core, plan: MemoryPlan, mut measured: Measurement) -> Measurement {
+    let bytes_max = Budget::value_bytes_max(plan, &measured).min(core.config.store.value_budget_bytes);
+
+    // The keys of freed values are copied. Nothing is measured meanwhile, so calls must not get that memory too.
+    let peak_bytes = measured.anonymous_bytes + measured.store.value_bytes;
+    let may_copy_keys = measured.store.value_bytes > bytes_max && peak_bytes <= ceiling(plan);
+    if may_copy_keys {
+        core.budget.update(plan, &Measurement { anonymous_bytes: peak_bytes, ..measured });
+    }
+
+    if core.reader.set_value_budget(bytes_max, may_copy_keys) {
+        measured = Measurement { withheld_bytes: measured.withheld_bytes, ..measure(core, plan) };
+    }
+    Measurement { is_cache_stuck: measured.store.value_bytes > bytes_max, ..measured }
+}
+
 fn update_budget(
     core: &Core,
     plan: MemoryPlan,
@@ -80,17 +98,11 @@ fn update_budget(
     stranded: &mut Stranded,
     warnings: &RepeatLimit,
 ) {
-    let Core { budget, metrics, reader, .. } = core;
+    let Core { budget, metrics, .. } = core;
     // The reserve covers what the allocator ordinarily keeps.
     let stranded_bytes = stranded.update(&measured, budget.call_bytes() as u64).saturating_sub(plan.reserve() / 2);
     measured.withheld_bytes += stranded_bytes;
-
-    // Cached values give way before any client does.
-    let value_bytes_max = Budget::value_bytes_max(plan, &measured).min(core.config.store.value_budget_bytes);
-    if reader.set_value_budget(value_bytes_max, ceiling(plan).saturating_sub(measured.anonymous_bytes)) {
-        measured = Measurement { withheld_bytes: measured.withheld_bytes, ..measure(core, plan) };
-    }
-    measured.is_cache_stuck = measured.store.value_bytes > value_bytes_max;
+    let measured = limit_cache(core, plan, measured);
 
     budget.record_store(measured.store);
     budget.update(plan, &measured);

@@ -7,6 +7,10 @@ use super::Reader;
 /// A cached value counts as small if it has fewer than this many bytes for each byte of its key.
 const SMALL_VALUE_BYTES_PER_KEY_BYTE: u64 = 8;
 
+/// Chunks of keys whose values are freed before others get the index's lock. With only one, a flood of puts fills the
+/// memory faster than it is freed.
+const CHUNKS_FREED_PER_TURN: usize = 32;
+
 /// A second index of this size matters little beside the memory that every member needs.
 const SMALL_INDEX_BYTES: u64 = 8 * 1024 * 1024;
 
@@ -38,12 +42,12 @@ impl Reader {
     /// Changes the value budget, and frees the values beyond it. Returns whether it has freed any.
     ///
     /// A cached value contains its key, so freeing it allocates a copy of the key. And the allocator gets a page back
-    /// only when all values on it are gone. So small values are freed all at once, and only if the process has the
-    /// `spare_bytes` for that. Until then, they can exceed the budget.
-    pub fn set_value_budget(&self, bytes_max: u64, spare_bytes: u64) -> bool {
+    /// only when all values on it are gone. So small values are freed all at once, and only if the process
+    /// `may_copy_keys`. Until then, they can exceed the budget.
+    pub fn set_value_budget(&self, bytes_max: u64, may_copy_keys: bool) -> bool {
         let index = self.shared.index.read();
         let before = index.value_bytes();
-        let frees_small = before > bytes_max && before <= spare_bytes;
+        let frees_small = before > bytes_max && may_copy_keys;
         if index.value_bytes_max == bytes_max && !frees_small {
             return false;
         }
@@ -52,13 +56,18 @@ impl Reader {
         let mut index = self.shared.index.write();
         let has_fallen = std::mem::replace(&mut index.value_bytes_max, bytes_max) > bytes_max;
         let mut next = Some(Box::default());
+        let mut chunks = 0;
         while let Some(from) = next.filter(|_| frees_small || (has_fallen && index.value_bytes() > bytes_max)) {
             let frees_large = index.value_bytes() > bytes_max;
             next = index.free_some_values(&from, |entry| {
                 let is_small = entry.value_bytes() < SMALL_VALUE_BYTES_PER_KEY_BYTE * entry.key().len() as u64;
                 if is_small { frees_small } else { frees_large }
             });
-            RwLockWriteGuard::bump(&mut index);
+
+            chunks += 1;
+            if chunks % CHUNKS_FREED_PER_TURN == 0 {
+                RwLockWriteGuard::bump(&mut index);
+            }
         }
         index.value_bytes() < before
     }

@@ -468,8 +468,8 @@ fn a_sort_counts_its_keys_while_it_collects_them() {
 
 #[test]
 fn small_values_are_freed_together_and_only_with_room_for_copies_of_their_keys() {
-    for (value_bytes, spare_bytes, kept_percent) in
-        [(500, 0, 34..=50), (500, u64::MAX, 34..=50), (0, 0, 100..=100), (0, u64::MAX, 0..=0)]
+    for (value_bytes, may_copy_keys, kept_percent) in
+        [(500, false, 34..=50), (500, true, 34..=50), (0, false, 100..=100), (0, true, 0..=0)]
     {
         let mut store = Harness::new(config(u64::MAX), Commits::Eager);
         for number in 0..3_000 {
@@ -483,9 +483,9 @@ fn small_values_are_freed_together_and_only_with_room_for_copies_of_their_keys()
         store.commit();
         let full = store.reader.resident().value_bytes;
 
-        store.reader.set_value_budget(full / 2, 0);
-        store.reader.set_value_budget(full / 2, spare_bytes);
+        store.reader.set_value_budget(full / 2, false);
+        store.reader.set_value_budget(full / 2, may_copy_keys);
         let kept = store.reader.resident().value_bytes;
-        assert!(kept_percent.contains(&(100 * kept / full)), "{kept} of {full} bytes, with {spare_bytes} to spare");
+        assert!(kept_percent.contains(&(100 * kept / full)), "{kept} of {full} bytes, may_copy_keys: {may_copy_keys}");
     }
 }
