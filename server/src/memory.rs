@@ -7,12 +7,14 @@
 //! - [`waiting_line`] orders the calls that wait.
 //! - [`log_window`] keeps the log short, so that writes wait where they can take turns.
 //! - [`turns`] limits work whose memory is not known in advance.
+//! - [`reports`] tells `why` and the metrics who holds memory and who waits.
 //! - [`stranded`] estimates the freed memory that the allocator cannot return.
 
 mod account;
 mod budget;
 mod ledger;
 mod log_window;
+mod reports;
 mod stranded;
 #[cfg(test)]
 mod tests;

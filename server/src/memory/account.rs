@@ -23,8 +23,9 @@ use kvorum_config::limits::BufferLimits;
 use slab::Slab;
 use tokio::sync::{Notify, oneshot};
 
-use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, ThreadReport, call_bytes, largest_sum};
+use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, call_bytes};
 use super::ledger::{Counts, Ledger};
+use super::reports::{ThreadReport, largest_sum};
 use super::waiting_line::{SizeClass, WaitingLine};
 use crate::limits::{
     COUNTED_REQUEST_BYTES_MIN, LARGE_MESSAGE_BYTES_MIN, SMALL_HOLDING_BYTES, SMALL_SORT_BYTES_MAX, WAITING_CALL_BYTES,

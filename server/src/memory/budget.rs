@@ -7,8 +7,6 @@
 //! But no count is exact: the allocator rounds up and leaves gaps, and libraries have buffers of their own. So one rule
 //! comes before the plan: **beyond a small floor, a share grows only while the measured process is below its ceiling**.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
@@ -19,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::log_window::LogWindow;
+use super::reports::ThreadReport;
 use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX};
 
 /// A connection is refused more once it holds this many times what is still free.
@@ -115,28 +114,6 @@ impl Measurement {
     pub fn fixed_bytes(&self) -> u64 {
         self.store.index_bytes + self.connections * CONNECTION_BYTES + self.stream_bytes + self.withheld_bytes
     }
-}
-
-/// What a connection thread has last reported.
-#[derive(Clone, Copy, Default)]
-pub struct ThreadReport {
-    pub bytes: usize,
-    pub waiting_calls: usize,
-    /// Whether a call waits because of what other connections hold.
-    pub is_starved: bool,
-    /// The bytes of the connection that holds most, and its client.
-    pub holder: (usize, Option<SocketAddr>),
-    /// The client address whose calls hold most bytes.
-    pub holding_address: Option<(IpAddr, usize)>,
-    /// The client address with most waiting calls.
-    pub waiting_address: Option<(IpAddr, usize)>,
-}
-
-/// The address whose amounts add up to most, with their sum.
-pub(super) fn largest_sum(amounts: impl IntoIterator<Item = (IpAddr, usize)>) -> Option<(IpAddr, usize)> {
-    let mut sums = BTreeMap::new();
-    amounts.into_iter().for_each(|(address, amount)| *sums.entry(address).or_default() += amount);
-    sums.into_iter().max_by_key(|(_, sum)| *sum)
 }
 
 #[derive(Default)]
@@ -410,25 +387,6 @@ impl Budget {
         let room = self.room(pool);
         let beyond_min = if pool == Pool::Memory { self.plan().calls_min() as usize / 4 } else { 0 };
         (room + beyond_min.max(room / 2)).saturating_sub(self.granted(pool))
-    }
-
-    pub fn reports(&self) -> impl Iterator<Item = ThreadReport> {
-        self.reports.iter().map(|report| *report.lock())
-    }
-
-    /// The client address whose calls hold most bytes. Only threads on which it holds most are counted.
-    pub fn holding_address(&self) -> Option<(IpAddr, usize)> {
-        largest_sum(self.reports().filter_map(|report| report.holding_address))
-    }
-
-    /// The client address with most waiting calls. Only threads on which it has most are counted.
-    pub fn waiting_address(&self) -> Option<(IpAddr, usize)> {
-        largest_sum(self.reports().filter_map(|report| report.waiting_address))
-    }
-
-    /// Whether a call waits for memory that other connections hold.
-    pub fn is_starved(&self) -> bool {
-        self.reports().any(|report| report.is_starved)
     }
 
     fn holdings(&self) -> Holdings {
