@@ -81,11 +81,14 @@ async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
         found += try_mix(&cluster, keys, &placed).await;
         if let Some(paused) = paused {
             cluster.members[paused].signal(Signal::CONT);
-            found += try_mix(&cluster, keys, &[(Load::CatchUp { member: paused }, placed[0].1)]).await;
+            if cluster.members[paused].is_running() {
+                found += try_mix(&cluster, keys, &[(Load::CatchUp { member: paused }, placed[0].1)]).await;
+            }
         }
 
-        if let Some(ended) = cluster.members.iter_mut().position(|member| !member.is_running()) {
-            println!("  FINDING: member {ended} has ended");
+        let mut members = cluster.members.iter_mut().enumerate();
+        if let Some((number, status)) = members.find_map(|(number, member)| Some((number, member.exit_status()?))) {
+            println!("  FINDING: member {number} has ended with {status}");
             return Ok(found + 1);
         }
     }
