@@ -49,6 +49,15 @@ fn start() -> Option<(Member, Peak)> {
     Some((member, peak))
 }
 
+fn start_on_slow_disk() -> Option<(Member, Peak, SlowDisk)> {
+    let disk = tools::or_skip(SlowDisk::new())?;
+    let mut member = limited(Member::prepare(&tools::server_under_test(), &FLAGS[1..]))?;
+    member.set_disk(&disk);
+    member.restart().expect("the member starts");
+    let peak = Peak::of(&member);
+    Some((member, peak, disk))
+}
+
 /// The most anonymous memory that a process was seen to have.
 struct Peak(Arc<AtomicU64>);
 
@@ -203,7 +212,8 @@ async fn a_burst_of_more_writes_than_fit_into_memory_is_served() {
 
 #[tokio::test]
 async fn a_steady_flood_of_puts_starves_none_of_its_clients() {
-    let Some((member, peak)) = start() else { return };
+    let Some((member, peak, disk)) = start_on_slow_disk() else { return };
+    disk.set_sync_time(SyncTime::Fixed(Duration::from_millis(50)));
     let request = put("large", vec![b'v'; 100_000]);
     let answers = [const { AtomicU64::new(0) }; 400];
     let counts = || answers.iter().map(|count| count.load(Ordering::Relaxed));
@@ -286,11 +296,7 @@ async fn calls_that_outlive_their_connections_do_not_fill_a_member_without_a_maj
 
 #[tokio::test]
 async fn small_puts_that_wait_for_a_stalled_disk_do_not_fill_the_memory() {
-    let Some(disk) = tools::or_skip(SlowDisk::new()) else { return };
-    let Some(mut member) = limited(Member::prepare(&tools::server_under_test(), &FLAGS[1..])) else { return };
-    member.set_disk(&disk);
-    member.restart().expect("the member starts");
-    let peak = Peak::of(&member);
+    let Some((member, peak, disk)) = start_on_slow_disk() else { return };
     let clients = Vec::from_iter((0..50).map(|_| Client::new(member.url())));
 
     disk.stall("wal");
