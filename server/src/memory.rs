@@ -22,6 +22,6 @@ mod turns;
 mod waiting_line;
 
 pub use account::{Account, Accounts, Charge, Closing, ClosingReason, Grant};
-pub use budget::{Budget, Measurement, Pool, Purpose, ceiling, danger};
+pub use budget::{Budget, Measurement, Pool, Purpose, danger};
 pub use stranded::Stranded;
 pub use turns::{Turn, Turns};

@@ -12,7 +12,7 @@ use super::defragmentation::Defragmentation;
 use super::outlook::MEASURING_INTERVAL;
 use super::reclaim;
 use crate::allocator;
-use crate::memory::{Budget, Measurement, Stranded, ceiling, danger};
+use crate::memory::{Budget, Measurement, Stranded, danger};
 
 /// The memory is measured again before a process that grows at this rate could be in danger, within these intervals.
 const GROWTH_BYTES_PER_MILLISECOND: u64 = 2 << 20;
@@ -41,7 +41,14 @@ async fn keep_measuring(core: &Core) {
         let plan = MemoryPlan::of_this_process();
         let read_at = Instant::now();
         while read_at.elapsed() < MEASURING_INTERVAL {
-            let measured = measure(core, plan);
+            let mut measured = measure(core, plan);
+
+            // Cached values give way before any client does.
+            let value_bytes_max = Budget::value_bytes_max(plan, &measured).min(core.config.store.value_budget_bytes);
+            if core.reader.set_value_budget(value_bytes_max) {
+                measured = measure(core, plan);
+            }
+
             update_budget(core, plan, measured, &mut stranded, &warnings);
             let safe_milliseconds =
                 danger(plan).saturating_sub(measured.anonymous_bytes) / GROWTH_BYTES_PER_MILLISECOND;
@@ -69,26 +76,7 @@ fn measure(core: &Core, plan: MemoryPlan) -> Measurement {
         withheld_bytes: core.archive.as_ref().map_or(0, |archive| archive.tail.bytes_max() as u64),
         anonymous_bytes: used.map_or(0, |bytes| bytes + socket_bytes),
         socket_bytes,
-        is_cache_stuck: false,
     }
-}
-
-/// Frees the cached values that no longer fit, so that they give way before any client does. Returns the measurement
-/// after that.
-fn limit_cache(core: &Core, plan: MemoryPlan, mut measured: Measurement) -> Measurement {
-    let bytes_max = Budget::value_bytes_max(plan, &measured).min(core.config.store.value_budget_bytes);
-
-    // The keys of freed values are copied. Nothing is measured meanwhile, so calls must not get that memory too.
-    let peak_bytes = measured.anonymous_bytes + measured.store.value_bytes;
-    let may_copy_keys = measured.store.value_bytes > bytes_max && peak_bytes <= ceiling(plan);
-    if may_copy_keys {
-        core.budget.update(plan, &Measurement { anonymous_bytes: peak_bytes, ..measured });
-    }
-
-    if core.reader.set_value_budget(bytes_max, may_copy_keys) {
-        measured = Measurement { withheld_bytes: measured.withheld_bytes, ..measure(core, plan) };
-    }
-    Measurement { is_cache_stuck: measured.store.value_bytes > bytes_max, ..measured }
 }
 
 fn update_budget(
@@ -102,7 +90,6 @@ fn update_budget(
     // The reserve covers what the allocator ordinarily keeps.
     let stranded_bytes = stranded.update(&measured, budget.call_bytes() as u64).saturating_sub(plan.reserve() / 2);
     measured.withheld_bytes += stranded_bytes;
-    let measured = limit_cache(core, plan, measured);
 
     budget.record_store(measured.store);
     budget.update(plan, &measured);

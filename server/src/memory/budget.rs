@@ -31,7 +31,7 @@ fn lasting_ceiling(plan: MemoryPlan) -> u64 {
 
 /// The measured memory up to which calls and the index may grow. The rest is left for the page cache, and for entries
 /// that are committed already.
-pub fn ceiling(plan: MemoryPlan) -> u64 {
+pub(super) fn ceiling(plan: MemoryPlan) -> u64 {
     plan.limit - plan.reserve() / 4
 }
 
@@ -105,8 +105,6 @@ pub struct Measurement {
     pub anonymous_bytes: u64,
     /// The part of `anonymous_bytes` that the kernel has for sockets.
     pub socket_bytes: u64,
-    /// Whether the cached values exceed their limit, and cannot be freed for now.
-    pub is_cache_stuck: bool,
 }
 
 impl Measurement {
@@ -184,8 +182,7 @@ impl Budget {
         self.connections_max.store((connections + further_connections).max(CONNECTIONS_MIN), Relaxed);
 
         let planned = plan.index_max().min(plan.shared().saturating_sub(stream_bytes)).saturating_sub(withheld_bytes);
-        let cache_bytes = if measured.is_cache_stuck { 0 } else { store.value_bytes };
-        let at_ceiling = share(store.index_bytes + cache_bytes + call_bytes, ceiling(plan));
+        let at_ceiling = share(store.index_bytes + store.value_bytes + call_bytes, ceiling(plan));
         self.index_max.store(planned.clamp(plan.calls_min(), at_ceiling), Relaxed);
 
         self.changed.notify_waiters();

@@ -59,6 +59,8 @@ pub(crate) struct Index {
     pub(crate) lingering_bytes: u64,
     value_bytes: u64,
     pub(crate) value_bytes_max: u64,
+    /// Where [`crate::Reader::set_value_budget`] goes on freeing values.
+    pub(crate) next_freed_stripe: usize,
     /// The size of all values that [`Self::give_up_some_values`] has freed; `None` if it was never called.
     freed_value_bytes: Option<u64>,
 }
@@ -75,6 +77,7 @@ impl Index {
             lingering_bytes: 0,
             value_bytes: 0,
             value_bytes_max,
+            next_freed_stripe: 0,
             freed_value_bytes: None,
         }
     }

@@ -3,13 +3,15 @@
 use parking_lot::RwLockWriteGuard;
 
 use super::Reader;
+use crate::revision::KvBytes;
 
-/// A cached value counts as small if it has fewer than this many bytes for each byte of its key.
-const SMALL_VALUE_BYTES_PER_KEY_BYTE: u64 = 8;
+/// Cached values are freed by their address, in stripes that are larger than the allocator's pages for small blocks.
+const STRIPE_BYTES: usize = 1 << 20;
+const STRIPES: usize = 8;
 
 /// Chunks of keys whose values are freed before others get the index's lock. With only one, a flood of puts fills the
 /// memory faster than it is freed.
-const CHUNKS_FREED_PER_TURN: usize = 32;
+const CHUNKS_FREED_PER_TURN: usize = 128;
 
 /// A second index of this size matters little beside the memory that every member needs.
 const SMALL_INDEX_BYTES: u64 = 8 * 1024 * 1024;
@@ -41,35 +43,35 @@ impl Reader {
 
     /// Changes the value budget, and frees the values beyond it. Returns whether it has freed any.
     ///
-    /// A cached value contains its key, so freeing it allocates a copy of the key. And the allocator gets a page back
-    /// only when all values on it are gone. So small values are freed all at once, and only if the process
-    /// `may_copy_keys`. Until then, they can exceed the budget.
-    pub fn set_value_budget(&self, bytes_max: u64, may_copy_keys: bool) -> bool {
-        let index = self.shared.index.read();
-        let before = index.value_bytes();
-        let frees_small = before > bytes_max && may_copy_keys;
-        if index.value_bytes_max == bytes_max && !frees_small {
+    /// A cached value contains its key, so freeing it allocates a copy of the key. In key order, hardly a page would
+    /// become free before the end, and the process would first grow by all those copies. So each walk over the index
+    /// frees the values in every eighth stripe of the memory, and the next walk can use their pages.
+    pub fn set_value_budget(&self, bytes_max: u64) -> bool {
+        if self.shared.index.read().value_bytes_max == bytes_max {
             return false;
         }
-        drop(index);
-
         let mut index = self.shared.index.write();
-        let has_fallen = std::mem::replace(&mut index.value_bytes_max, bytes_max) > bytes_max;
-        let mut next = Some(Box::default());
+        index.value_bytes_max = bytes_max;
+
+        let mut from = Box::<[u8]>::default();
         let mut chunks = 0;
-        while let Some(from) = next.filter(|_| frees_small || (has_fallen && index.value_bytes() > bytes_max)) {
-            let frees_large = index.value_bytes() > bytes_max;
-            next = index.free_some_values(&from, |entry| {
-                let is_small = entry.value_bytes() < SMALL_VALUE_BYTES_PER_KEY_BYTE * entry.key().len() as u64;
-                if is_small { frees_small } else { frees_large }
-            });
+        let mut walks = 0;
+        while walks < STRIPES && index.value_bytes() > bytes_max {
+            let stripe = index.next_freed_stripe;
+            let is_in_stripe = |value: &KvBytes| value.as_ptr().addr() / STRIPE_BYTES % STRIPES == stripe;
+            let next = index.free_some_values(&from, |entry| entry.value().is_some_and(is_in_stripe));
+            if next.is_none() {
+                index.next_freed_stripe = (stripe + 1) % STRIPES;
+                walks += 1;
+            }
+            from = next.unwrap_or_default();
 
             chunks += 1;
             if chunks % CHUNKS_FREED_PER_TURN == 0 {
                 RwLockWriteGuard::bump(&mut index);
             }
         }
-        index.value_bytes() < before
+        chunks > 0
     }
 
     /// Frees the values that the index holds, to make room for the index of a received database. Reads get slower, but

@@ -336,6 +336,11 @@ fn the_memory_of_the_index_is_the_same_after_a_restart_and_returns_with_compacti
     put(&mut store, 5_000..12_000);
     let full = compact(&mut store);
 
+    store.reader.set_value_budget(full.value_bytes / 2);
+    assert!((full.value_bytes / 3..=full.value_bytes / 2).contains(&store.reader.resident().value_bytes));
+    // The harness compares the events, with their cached previous values, to those of a member with the full budget.
+    store.restart();
+
     delete(&mut store, &(0..12_000));
     let deleted = compact(&mut store);
     assert_eq!((deleted.index_bytes, deleted.lingering_bytes), (full.index_bytes, full.index_bytes));
@@ -464,28 +469,4 @@ fn a_sort_counts_its_keys_while_it_collects_them() {
     let mut cursor = store.reader.range(&request).expect("the current revision");
     assert_eq!(cursor.advance(usize::MAX).ok(), Some(Progress::NeedsBackend), "the keys are not sorted yet");
     assert_eq!(cursor.sort_peak_bytes(), 2_000 * 112);
-}
-
-#[test]
-fn small_values_are_freed_together_and_only_with_room_for_copies_of_their_keys() {
-    for (value_bytes, may_copy_keys, kept_percent) in
-        [(500, false, 34..=50), (500, true, 34..=50), (0, false, 100..=100), (0, true, 0..=0)]
-    {
-        let mut store = Harness::new(config(u64::MAX), Commits::Eager);
-        for number in 0..3_000 {
-            let put = PutRequest {
-                key: format!("{number:020}").into(),
-                value: vec![0; value_bytes].into(),
-                ..Default::default()
-            };
-            store.apply(InternalRaftRequest { put: Some(put), ..Default::default() }).expect("applied");
-        }
-        store.commit();
-        let full = store.reader.resident().value_bytes;
-
-        store.reader.set_value_budget(full / 2, false);
-        store.reader.set_value_budget(full / 2, may_copy_keys);
-        let kept = store.reader.resident().value_bytes;
-        assert!(kept_percent.contains(&(100 * kept / full)), "{kept} of {full} bytes, may_copy_keys: {may_copy_keys}");
-    }
 }

@@ -392,6 +392,29 @@ async fn the_client_that_holds_most_is_closed_when_the_limit_falls() {
 }
 
 #[tokio::test]
+async fn a_member_does_not_grow_while_it_frees_cached_values_with_long_keys() {
+    let Some(mut member) = limited(Member::prepare(&tools::server_under_test(), &FLAGS)) else { return };
+    set_limit(&member, 512);
+    member.restart().expect("the member starts");
+    let client = member.client();
+
+    // Keys that are neighbours in the index are not neighbours in memory.
+    for batch in 0..800 {
+        let write = |number| client.try_put(put(&format!("{number}/{batch:03000}"), vec![b'v'; 600]));
+        assert!(join_all((0..20).map(write)).await.iter().all(Result::is_ok));
+    }
+    let cached = || http::metric(member.url(), "kvorum_memory_values_bytes");
+    until_value("the values are cached", cached, |bytes| *bytes > Some(55.0 * MEGABYTE as f64)).await;
+    let before = usage::memory(member.process_id()).expect("it runs").anonymous_bytes;
+
+    let peak = Peak::of(&member);
+    set_limit(&member, 170);
+    until_value("most values are freed", cached, |bytes| *bytes < Some(15.0 * MEGABYTE as f64)).await;
+    let growth = peak.0.load(Ordering::Relaxed).saturating_sub(before);
+    assert!(growth < 20 << 20, "the member grew by {growth} bytes");
+}
+
+#[tokio::test]
 async fn a_client_that_leaks_watches_is_refused_alone() {
     let Some((member, peak)) = start() else { return };
     let create = pb::WatchCreateRequest { key: vec![b'k'; 2_000].into(), ..Default::default() };
