@@ -7,6 +7,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+/// Beyond this many newcomers, the oldest waits for the round after all. A flood begins with many of them.
+const NEWCOMERS_MAX: usize = 4;
+
 /// What [`FairQueue::take`] does with the oldest item of the connection whose turn it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
@@ -114,6 +117,9 @@ impl<K, V> Default for Rotation<K, V> {
 impl<K: Clone + Ord, V: Default> Rotation<K, V> {
     fn join(&mut self, key: K) -> &mut V {
         self.values.entry(key).or_insert_with_key(|key| {
+            if self.newcomers.len() == NEWCOMERS_MAX {
+                self.regulars.extend(self.newcomers.pop_front());
+            }
             self.newcomers.push_back(key.clone());
             V::default()
         })
@@ -208,10 +214,21 @@ mod tests {
     }
 
     #[test]
+    fn a_quiet_connection_passes_a_flood_that_has_just_begun() {
+        let mut queue = FairQueue::default();
+        (0..100).for_each(|connection| queue.push(0, connection, connection));
+        queue.push(0, 777, 777);
+        assert_eq!(rest(&mut queue).iter().position(|connection| *connection == 777), Some(2 * (NEWCOMERS_MAX - 1)));
+    }
+
+    #[test]
     fn a_flood_of_new_connections_gets_only_every_second_turn() {
         let mut queue = flood();
-        (1_000..2_000).for_each(|connection| queue.push(0, connection, connection));
-        assert_eq!(rest(&mut queue)[..200].iter().filter(|connection| **connection < 100).count(), 100);
+        let served = (1_000..1_200).filter_map(|connection| {
+            queue.push(0, connection, connection);
+            queue.take(|_| Choice::Take)
+        });
+        assert_eq!(served.filter(|connection| *connection < 100).count(), 100);
     }
 
     #[test]
