@@ -336,15 +336,15 @@ impl Observer {
     fn memory_reserves(&self) -> Vec<Reserve> {
         let budget = &self.core.budget;
         let waiting: usize = budget.reports().map(|report| report.waiting_calls).sum();
-        let mut detail = match budget.reports().map(|report| report.holder).max() {
-            Some((bytes @ 1.., Some(client))) => {
-                format!("{client} holds {}, and {waiting} calls wait", units::size(bytes as u64))
+        let size = |bytes: usize| units::size(bytes as u64);
+        let connection = budget.reports().map(|report| report.holder).max();
+        let detail = match (budget.holding_address(), budget.waiting_address(), connection) {
+            (Some((holder, bytes)), Some((waiter, _)), _) => {
+                format!("{holder} holds {}, and {waiting} calls wait, most from {waiter}", size(bytes))
             }
+            (_, _, Some((bytes @ 1.., Some(client)))) => format!("{client} holds {}", size(bytes)),
             _ => String::new(),
         };
-        if let (Some((waiter, _)), Some((holder, bytes))) = (budget.waiting_address(), budget.holding_address()) {
-            detail += &format!(", most from {waiter}; all connections of {holder} hold {}", units::size(bytes as u64));
-        }
 
         let of_calls = |name, used: usize, limit: usize| Reserve {
             detail: detail.clone(),

@@ -1,7 +1,7 @@
 //! The order in which the waiting calls of one thread get the bytes of one pool.
 //!
 //! Calls of a similar size form a *class*. The classes get equal numbers of bytes (start-time fair queuing), so a flood
-//! hardly delays calls of another size, even from its own address. Within a class, addresses and connections take turns.
+//! hardly delays calls of another size, even from its own address. In a class, addresses and connections take turns.
 
 use std::net::IpAddr;
 
