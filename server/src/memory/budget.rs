@@ -188,12 +188,16 @@ impl Budget {
         self.changed.notify_waiters();
 
         self.socket_bytes.store(measured.socket_bytes, Relaxed);
-        self.guard_process(measured.anonymous_bytes.saturating_sub(measured.socket_bytes));
+        self.guard_process(measured.anonymous_bytes);
     }
 
-    /// Takes note of the process's memory according to the system, and signals an overrun if it is about to run out.
-    pub(super) fn guard_process(&self, anonymous_bytes: u64) {
-        let used = anonymous_bytes + self.socket_bytes.load(Relaxed);
+    /// What the kernel had for sockets at the last measurement.
+    pub(super) fn socket_bytes(&self) -> u64 {
+        self.socket_bytes.load(Relaxed)
+    }
+
+    /// Takes note of the memory of the process and its sockets, and signals an overrun if it is about to run out.
+    pub(super) fn guard_process(&self, used: u64) {
         let plan = self.plan();
         let step = plan.reserve() / 100;
 
@@ -280,10 +284,15 @@ impl Budget {
         self.planned_for_calls.load(Relaxed).min(self.calls_max.load(Relaxed))
     }
 
-    /// What sorts and other calls may hold together, if they may have so many fifths of the plan's share. A sort cannot
-    /// wait, and the measurement includes freed memory that it would reuse. So the measurement is only a last limit.
-    pub fn sorting_bytes_max(&self, fifths: usize) -> usize {
-        (self.planned_for_calls.load(Relaxed) / 5 * fifths).min(self.calls_max.load(Relaxed))
+    /// What sorts and other calls may hold together. A sort cannot wait, and the measurement includes freed memory that
+    /// it would reuse. So the measurement is only a last limit.
+    pub fn sorting_bytes_max(&self) -> usize {
+        (self.planned_for_calls.load(Relaxed) / 5 * 3).min(self.calls_max.load(Relaxed))
+    }
+
+    /// The higher limit for a connection's only sort, so that other clients' sorts do not block it.
+    pub fn lone_sorting_bytes_max(&self) -> usize {
+        (self.planned_for_calls.load(Relaxed) / 5 * 4).min(self.calls_max.load(Relaxed))
     }
 
     pub fn call_bytes(&self) -> usize {

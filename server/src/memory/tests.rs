@@ -256,7 +256,7 @@ fn a_sort_loses_its_share_only_if_the_process_would_exceed_its_ceiling() {
     let budget = budget();
     for (anonymous_mib, sort_mib) in [(20, 96), (120, 96), (200, 32)] {
         measure(&budget, 0, 0, anonymous_mib);
-        assert_eq!(budget.sorting_bytes_max(3) / MIB, sort_mib, "{anonymous_mib} MiB");
+        assert_eq!(budget.sorting_bytes_max() / MIB, sort_mib, "{anonymous_mib} MiB");
     }
 }
 

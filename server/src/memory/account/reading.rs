@@ -46,7 +46,7 @@ impl Account {
 
         self.all.unmeasured_bytes.set(0);
         if let Some(bytes) = anonymous_bytes() {
-            self.budget().guard_process(bytes);
+            self.budget().guard_process(bytes + self.budget().socket_bytes());
         }
     }
 }

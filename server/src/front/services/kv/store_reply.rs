@@ -86,11 +86,10 @@ impl StoreReply {
             return Ok(());
         }
         let budget = self.respond.account().budget();
-        let bytes_max = budget.sorting_bytes_max(3);
-        // A connection's only sort may use another fifth, so other clients' sorts do not block it.
-        let fifths = if held.is_alone() && held.bytes() <= bytes_max / 3 { 4 } else { 3 };
+        let bytes_max = budget.sorting_bytes_max();
+        let is_lone = held.is_alone() && held.bytes() <= bytes_max / 3;
         let counted_bytes = budget.call_bytes().saturating_sub(budget.granted(Pool::Memory) / 2);
-        let is_short = counted_bytes > budget.sorting_bytes_max(fifths);
+        let is_short = counted_bytes > if is_lone { budget.lone_sorting_bytes_max() } else { bytes_max };
 
         // "Too many requests" invites a retry. So a sort gets that error only if other calls hold much memory, which
         // they will free.
