@@ -66,6 +66,11 @@ pub enum Load {
         connections: usize,
         is_stalled: bool,
     },
+    /// Reads of 3 KB, whose clients do not take the replies.
+    SmallReads {
+        connections: usize,
+        calls: usize,
+    },
     /// Reads of the hundred newest among a sixteenth of the keys.
     Sorts {
         connections: usize,
@@ -98,7 +103,7 @@ impl Load {
     pub fn draw(random: &mut Random) -> Self {
         let connections = pick(random, &[1, 10, 300]);
         let is_stalled = random.chance(500);
-        match random.below(8) {
+        match random.below(9) {
             0 if connections == 300 && is_stalled => Self::Fleet { connections: pick(random, &[3_000, 6_000]) },
             0 if is_stalled => Self::Puts { connections: 10 * connections, calls: 5_000, bytes: 900 },
             0 | 1 => Self::Puts { connections, calls: 300, bytes: pick(random, &[5_000, 60_000, 300_000, 1_000_000]) },
@@ -108,6 +113,8 @@ impl Load {
             5 => Self::Grants { connections },
             6 if is_stalled => Self::Flood { bytes: pick(random, &[10_000, 100_000]) },
             6 => Self::Sorts { connections: connections.min(20) },
+            7 if is_stalled => Self::SmallReads { connections: 2_600, calls: 13_000 },
+            7 => Self::SmallReads { connections, calls: 100_000 },
             _ => Self::StalledWatches { connections },
         }
     }
@@ -132,6 +139,9 @@ impl Load {
                 let page =
                     pb::RangeRequest { limit: 4_000_000 / (keys.key_bytes + keys.value_bytes) as i64, ..all_keys };
                 read(connect(url, connections, is_stalled), connections, page, is_stalled).await
+            }
+            Self::SmallReads { connections, calls } => {
+                read(connect(url, connections, true), calls, key_range("small"), true).await
             }
             Self::Sorts { connections } => {
                 let mut newest = pb::RangeRequest { range_end: "k1".into(), limit: 100, ..all_keys };
@@ -173,6 +183,7 @@ pub fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
 async fn fill(client: &Client, urls: &[String], keys: Keys, percent: u32) -> Result<(), Status> {
     client.try_put(put("large", vec![b'v'; 1_000_000])).await?;
     client.try_put(put("quiet", vec![b'v'; 30_000])).await?;
+    client.try_put(put("small", vec![b'v'; 3_000])).await?;
     let grant = pb::LeaseGrantRequest { ttl: 3_600, id: 0 };
     let lease = if keys.has_lease { client.lease().lease_grant(grant).await?.into_inner().id } else { 0 };
 
