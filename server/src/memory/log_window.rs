@@ -27,8 +27,9 @@ impl LogWindow {
         let is_smallest = self.bytes == LOGGED_WRITE_BYTES_MIN;
         self.base_latency = if is_smallest { latency } else { self.base_latency.min(latency) };
 
-        // Even in a short log, a write may wait for the sync before its own.
-        let wanted_latency = 2 * self.base_latency + LOG_QUEUE_TIME;
+        // Even in a short log, a write may wait for the sync before its own. Moving the bytes may take as long as a
+        // third sync, or a slow disk would spend nearly all its time on syncs.
+        let wanted_latency = 3 * self.base_latency + LOG_QUEUE_TIME;
 
         // One window of writes at most halves or doubles the window.
         let change = bytes as f64 * (wanted_latency.div_duration_f64(latency).clamp(0.5, 2.0) - 1.0);
@@ -48,7 +49,7 @@ mod tests {
         let mut window = LogWindow::default();
         let steps = [
             ("a local disk", 2, 100, 2),
-            ("a faster one", 2, 400, 9),
+            ("a faster one", 2, 400, 10),
             ("a distant leader", 80, 100, 16),
             ("a disk that stalls", 3_000, 100, 16),
             ("the local disk again", 2, 100, 2),
@@ -63,5 +64,17 @@ mod tests {
             }
             assert_eq!(window.bytes / MIB, expected_mib, "{step}");
         }
+    }
+
+    #[test]
+    fn a_disk_with_slow_syncs_gets_large_batches() {
+        let mut window = LogWindow::default();
+        let sync = Duration::from_millis(200);
+        window.record_applied(2_000, sync, 32 * MIB);
+        for _ in 0..20 {
+            let transfer = Duration::from_secs_f64(window.bytes as f64 / (100 * MIB) as f64);
+            window.record_applied(window.bytes, 2 * sync + transfer, 32 * MIB);
+        }
+        assert_eq!((window.bytes + MIB / 2) / MIB, 22);
     }
 }
