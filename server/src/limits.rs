@@ -38,17 +38,23 @@ pub const LARGE_MESSAGE_BYTES_MIN: usize = 64 * 1024;
 pub const LARGE_MESSAGE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// From this size on, an unanswered request counts towards the bytes that its connection may buffer. Smaller requests
-/// are covered by [`WAITING_CALL_BYTES`], and wait for the log only if their connection has many there.
+/// are covered by [`WAITING_CALL_BYTES`].
 pub const COUNTED_REQUEST_BYTES_MIN: usize = 1024;
 
 /// A connection may hold this much of the memory budget without waiting for its turn.
 pub const SMALL_HOLDING_BYTES: usize = 16 * 1024;
+
+/// A write takes at least this much of the log's room. A connection may have one such write there without waiting.
+pub const SMALL_WRITE_BYTES: usize = 1024;
 
 /// How much of a stream's replies is queued for a socket that takes nothing, if memory is plentiful; h2's default.
 pub const SEND_BUFFER_BYTES_MAX: usize = 400 * 1024;
 
 /// The memory of a call that waits, without its request: its task and its HTTP/2 stream.
 pub const WAITING_CALL_BYTES: usize = 4 * 1024;
+
+/// What h2 keeps for each call of a connection's largest burst, until the connection ends.
+pub const ENDED_CALL_BYTES: usize = 1024;
 
 /// The memory of a client connection that has used its buffers.
 pub const CONNECTION_BYTES: u64 = 48 * 1024;
@@ -65,7 +71,7 @@ pub const STALL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Writes of a member's clients that may be proposed and not yet applied. Further ones wait in turns, where a quiet
 /// client can pass them.
-pub const LOGGED_WRITE_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const LOGGED_WRITE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// While writes queue in the log for longer than [`LOG_QUEUE_TIME`], fewer are proposed, down to this many bytes.
 pub const LOGGED_WRITE_BYTES_MIN: usize = 2 * 1024 * 1024;

@@ -237,9 +237,11 @@ fn accept(
     flusher: &Flusher,
     context: &mut Context<'_>,
 ) -> bool {
-    for _ in 0..ACCEPTS_PER_TURN_MAX {
+    let account = &connection_context.http.account;
+    for accepted in 0..ACCEPTS_PER_TURN_MAX {
         match connection.poll_accept(context) {
             Poll::Pending => {
+                account.record_accepted(accepted);
                 flusher.resume(&connection_context.bodies, context);
                 return false;
             }
@@ -247,6 +249,7 @@ fn accept(
             Poll::Ready(Some(Err(_)) | None) => return true,
         }
     }
+    account.record_accepted(ACCEPTS_PER_TURN_MAX);
     context.waker().wake_by_ref();
     false
 }

@@ -195,16 +195,15 @@ impl Dispatcher {
                     () = deadline_reached(call.deadline) => Err(late_status()),
                 }
             });
+            let mut work = pin!(task_waits::observe(Requester::work_for(requester, work)));
+
             // Long reads and logins end when their client leaves. Other calls may have to complete a change.
-            let work = pin!(task_waits::observe(Requester::work_for(requester, work)));
-            let observed = match call.method {
-                M::Hash | M::HashKv | M::LeaseTimeToLive | M::LeaseLeases | M::Authenticate => {
-                    respond.unless_canceled(work).await
+            let (result, waits) = match (respond.unless_canceled(work.as_mut()).await, call.method) {
+                (Some(observed), _) => observed,
+                (None, M::Hash | M::HashKv | M::LeaseTimeToLive | M::LeaseLeases | M::Authenticate) => {
+                    return this.context.replies.fail(call.method, respond, Status::canceled());
                 }
-                _ => Some(work.await),
-            };
-            let Some((result, waits)) = observed else {
-                return this.context.replies.fail(call.method, respond, Status::canceled());
+                (None, _) => work.await,
             };
             respond.add_to_record(|record| record.record_task(waits));
 

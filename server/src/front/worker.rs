@@ -26,6 +26,9 @@ use crate::memory::{Accounts, Purpose};
 /// How often the thread looks for calls whose deadline has passed.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Reads answered before the connections may send the answers. Those of a whole election would fill the memory.
+const ANSWERS_PER_TURN_MAX: usize = 1024;
+
 /// Starts the tasks of the connection thread with this number. Returns what its connections pass their calls to.
 pub fn start(
     core: &Arc<Core>,
@@ -48,7 +51,7 @@ pub fn start(
     spawn(core, deliver_mail(Arc::clone(core.mailbox(worker)), Rc::clone(&kv)));
     spawn(core, Rc::clone(accounts).serve());
     spawn(core, sweep(worker, Rc::clone(&kv), Rc::clone(&hub), Rc::clone(accounts)));
-    spawn(core, evict_when_overrun(Arc::clone(core), Rc::clone(&hub), Rc::clone(accounts)));
+    spawn(core, evict_when_overrun(Rc::clone(&kv), Rc::clone(&hub), Rc::clone(accounts)));
     spawn(core, report_when_wanted(Rc::clone(&context), Rc::clone(&hub)));
 
     let watch = Rc::new(Watch { context: Rc::clone(&context), hub });
@@ -83,9 +86,15 @@ async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
     loop {
         let mail = poll_fn(|context| mailbox.poll_take(context)).await;
         answer_writes(&kv, mail.replies);
+
+        let mut answered: usize = 0;
         for (batch, confirmed) in mail.reads {
             for (read, waited) in kv.reads.take(batch) {
                 kv.answer_read(read, waited, confirmed.map_err(Status::from));
+                answered += 1;
+                if answered.is_multiple_of(ANSWERS_PER_TURN_MAX) {
+                    tokio::task::yield_now().await;
+                }
             }
         }
     }
@@ -113,18 +122,14 @@ fn answer_writes(kv: &Kv, replies: Vec<Reply>) {
     }
 }
 
-/// Fails late reads, withdraws canceled writes, closes stalled connections, and reports to the member's budget,
-/// records and watchdog.
+/// Ends late and canceled calls, closes stalled connections, and reports to the member's budget, records and watchdog.
 async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accounts>) {
     let mut interval = tokio::time::interval(SWEEP_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut unread_events = accounts.open(None).charge(Purpose::Call, 0);
     loop {
         interval.tick().await;
-        for (read, waited) in kv.reads.take_late() {
-            kv.answer_read(read, waited, Err(Status::deadline_exceeded()));
-        }
-        kv.proposals.withdraw(|write| write.respond.is_abandoned());
+        kv.end_unwanted_calls();
         kv.context.replies.collect_activity(&hub);
         unread_events.set(hub.limit_unread_bytes(kv.context.core.budget.unread_event_bytes_max()));
         accounts.report();
@@ -134,12 +139,12 @@ async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accoun
 }
 
 /// Closes connections whenever the process is about to run out of memory.
-async fn evict_when_overrun(core: Arc<Core>, hub: Rc<WatchHub>, accounts: Rc<Accounts>) {
+async fn evict_when_overrun(kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accounts>) {
     loop {
         accounts.until_overrun().await;
         // Refresh the size of each connection's unread watch events, which helps decide which connections to close.
-        hub.limit_unread_bytes(core.budget.unread_event_bytes_max());
-        accounts.evict().await;
+        hub.limit_unread_bytes(kv.context.core.budget.unread_event_bytes_max());
+        accounts.evict(|| kv.end_unwanted_calls()).await;
     }
 }
 

@@ -27,9 +27,7 @@ use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, call_bytes};
 use super::ledger::{Counts, Ledger};
 use super::reports::{ThreadReport, largest_sum};
 use super::waiting_line::{SizeClass, WaitingLine};
-use crate::limits::{
-    COUNTED_REQUEST_BYTES_MIN, LARGE_MESSAGE_BYTES_MIN, SMALL_HOLDING_BYTES, SMALL_SORT_BYTES_MAX, WAITING_CALL_BYTES,
-};
+use crate::limits::{LARGE_MESSAGE_BYTES_MIN, SMALL_HOLDING_BYTES, SMALL_SORT_BYTES_MAX, WAITING_CALL_BYTES};
 use closing::Stall;
 pub use closing::{Closing, ClosingReason};
 
@@ -102,6 +100,7 @@ impl Accounts {
             stream_window,
             held: Counts::default(),
             unread_event_bytes: Cell::default(),
+            calls_peak: Cell::default(),
             moved_bytes: Cell::default(),
             active_at_sweep: self.sweeps.clone(),
             paused_streams: Cell::default(),
@@ -191,6 +190,8 @@ pub struct Account {
     held: Counts,
     /// The size of the unread watch events. It is not part of `held`, because connections share large values.
     unread_event_bytes: Cell<usize>,
+    /// About the most calls that the connection has had at once.
+    calls_peak: Cell<usize>,
     /// How much the client has sent of large requests, and read of replies.
     moved_bytes: Cell<usize>,
     /// The value of [`Accounts::sweeps`] when the client last sent or read anything.
@@ -221,13 +222,9 @@ impl Account {
     /// Whether the connection may take `bytes` of a pool without waiting.
     #[inline]
     pub fn has_room(&self, pool: Pool, bytes: usize) -> bool {
-        let holds_little = pool.granted(self.held.get()) + bytes <= SMALL_HOLDING_BYTES;
-        let is_small = match pool {
-            // Waiting would take more memory than it saves.
-            Pool::Memory => holds_little || bytes <= WAITING_CALL_BYTES,
-            Pool::Log => holds_little && bytes < COUNTED_REQUEST_BYTES_MIN,
-        };
-        is_small || self.judge(pool, bytes) == Choice::Take
+        let holds_little = pool.granted(self.held.get()) + bytes <= pool.small_holding_bytes();
+        let is_cheaper_than_waiting = pool == Pool::Memory && bytes <= WAITING_CALL_BYTES;
+        holds_little || is_cheaper_than_waiting || self.judge(pool, bytes) == Choice::Take
     }
 
     /// Takes `bytes` of a pool, at once or in the connection's turn.
@@ -261,11 +258,13 @@ impl Account {
         }
 
         // A part of the room is certain for each thread. So no thread starves, and no item is too large for ever.
+        // Small holdings never wait and are never taken back, so they do not use up that part.
         let certain = budget.room_per_thread(pool) / 4;
-        let fits = bytes <= free || pool.granted(ledger.held.get()) <= certain;
+        let beyond_small = ledger.granted_from(pool, SizeClass::of(pool.small_holding_bytes() + 1));
+        let fits = bytes <= free || beyond_small <= certain;
         let has_turn = !is_starved[pool as usize].get();
 
-        // Smaller calls that pass out of turn can keep the room full for ever, so they do not use up that part.
+        // Nor do smaller calls that pass out of turn, which can keep the room full for ever.
         let passes_smaller = headroom > 0 && ledger.granted_from(pool, SizeClass::of(bytes)) <= certain;
         if (has_turn && fits) || passes_smaller { Choice::Take } else { Choice::Wait }
     }

@@ -18,7 +18,9 @@ use tokio::sync::Notify;
 
 use super::log_window::LogWindow;
 use super::reports::ThreadReport;
-use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX};
+use crate::limits::{
+    CONNECTION_BYTES, CONNECTIONS_MIN, LOGGED_WRITE_BYTES_MAX, SMALL_HOLDING_BYTES, SMALL_WRITE_BYTES,
+};
 
 /// A connection is refused more once it holds this many times what is still free.
 pub(super) const HOLDING_PER_FREE_BYTE: usize = 4;
@@ -82,6 +84,11 @@ impl Pool {
 
     pub(super) fn granted(self, [_, transfer, served, log, _]: Holdings) -> usize {
         if self == Self::Log { log } else { transfer + served }
+    }
+
+    /// What a connection may hold without waiting. Must be a power of two, which ends a size class.
+    pub(super) fn small_holding_bytes(self) -> usize {
+        if self == Self::Log { SMALL_WRITE_BYTES } else { SMALL_HOLDING_BYTES }
     }
 
     pub(super) fn purpose(self) -> Purpose {
@@ -309,8 +316,8 @@ impl Budget {
         self.overrun_at_bytes.load(Relaxed).saturating_sub(ceiling(self.plan())) as usize
     }
 
-    /// Whether calls have taken the process well beyond [`danger`]. They can outlive their evicted connections, as
-    /// reads do that wait for a leader.
+    /// Whether calls have taken the process well beyond [`danger`]. Some outlive their evicted connections, as
+    /// grants of leases do that wait for a leader.
     pub(super) fn have_evictions_failed(&self) -> bool {
         let plan = self.plan();
         self.overrun_at_bytes.load(Relaxed) > plan.limit - plan.reserve() / 8

@@ -12,7 +12,7 @@ use tokio::io::ReadBuf;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::limits::{LARGE_MESSAGE_BYTES_MIN, STALL_TIME_MAX};
+use crate::limits::{LARGE_MESSAGE_BYTES_MIN, SMALL_WRITE_BYTES, STALL_TIME_MAX};
 
 const MIB: usize = 1 << 20;
 
@@ -115,6 +115,25 @@ fn a_steady_flood_starves_neither_its_own_calls_nor_those_of_other_sizes() {
 }
 
 #[test]
+fn any_number_of_small_holdings_leaves_room_for_a_larger_call() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    for pool in Pool::ALL {
+        let grant = |bytes| accounts.open(None).grant(pool, bytes).now_or_never();
+        let _held = Vec::from_iter((0..10_000).map(|_| grant(pool.small_holding_bytes()).expect("it never waits")));
+        assert!(grant(100_000).is_some(), "{pool:?}");
+    }
+}
+
+#[test]
+fn a_full_log_takes_only_one_small_write_of_each_connection() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let _full = accounts.open(None).charge(Purpose::Log, 100 * MIB);
+    let account = accounts.open(None);
+    let writes = [(); 2].map(|()| account.grant(Pool::Log, SMALL_WRITE_BYTES).now_or_never());
+    assert_eq!(writes.map(|write| write.is_some()), [true, false]);
+}
+
+#[test]
 fn a_range_passes_those_of_another_connection_and_no_turn_is_lost() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let [flood, quiet] = [(); 2].map(|()| accounts.open(None));
@@ -150,7 +169,7 @@ fn closing(account: &Account) -> Option<ClosingReason> {
 }
 
 fn evict(accounts: &Accounts) {
-    tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(accounts.evict());
+    tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(accounts.evict(|| ()));
 }
 
 /// Lets twice [`STALL_TIME_MAX`] pass for a thread, in which one client moves `bytes_per_second`.
@@ -361,6 +380,16 @@ fn the_newest_idle_connections_are_evicted_only_if_there_are_very_many() {
 }
 
 #[test]
+fn a_connection_is_evicted_for_the_memory_that_its_burst_of_calls_has_left() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let idle = Vec::from_iter((0..100).map(|_| accounts.open("10.0.0.1:1".parse().ok())));
+    idle[..50].iter().for_each(|account| account.record_accepted(512));
+    measure(idle[0].budget(), 0, 100, 244);
+    evict(&accounts);
+    assert_eq!(Vec::from_iter((0..100).filter(|number| closing(&idle[*number]).is_some())), Vec::from_iter(38..50));
+}
+
+#[test]
 fn memory_that_an_eviction_has_not_returned_causes_no_further_one() {
     let budget = budget();
     for (anonymous_mib, is_overrun) in [(243, true), (243, false), (241, false), (243, true), (100, false), (241, true)]
@@ -402,7 +431,7 @@ fn after_an_overrun_each_thread_reads_again_once_it_has_evicted() {
             settle().await;
             assert_eq!(reads.each_ref().map(JoinHandle::is_finished), expected);
             thread.until_overrun().await;
-            thread.evict().await;
+            thread.evict(|| ()).await;
         }
         settle().await;
         assert!(reads.iter().all(JoinHandle::is_finished));
@@ -418,7 +447,7 @@ fn a_thread_that_reads_often_finds_an_overrun_by_itself() {
 
     // Each thread may fill a quarter of the 57 MiB that seem to be free. Each read counts as a connection.
     let reads = (0..1_000).take_while(|_| read(&account).now_or_never().is_some()).count();
-    assert_eq!((reads, budget.overruns()), (306, 1));
+    assert_eq!((reads, budget.overruns()), (305, 1));
 }
 
 #[test]

@@ -7,16 +7,16 @@ use std::net::IpAddr;
 
 use kvorum_base::fair_queue::{Choice, FairQueue};
 
-/// Sizes between two powers of two, from below 4 KiB to 2 MiB and more.
+/// Sizes between two powers of two, from "up to 1 KiB" to "over 2 MiB".
 #[derive(Clone, Copy)]
 pub(super) struct SizeClass(pub(super) usize);
 
 impl SizeClass {
-    pub(super) const COUNT: usize = 11;
+    pub(super) const COUNT: usize = 13;
 
     #[inline]
     pub(super) fn of(bytes: usize) -> Self {
-        Self(((bytes / 2048).max(1).ilog2() as usize).min(Self::COUNT - 1))
+        Self(((bytes.saturating_sub(1) / 512).max(1).ilog2() as usize).min(Self::COUNT - 1))
     }
 }
 

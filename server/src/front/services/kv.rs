@@ -24,7 +24,7 @@ use kvorum_telemetry::metrics::RequestType;
 use crate::front::services::routes::KvMethod;
 use crate::front::thread::{CallContext, Proposals, Reads, wait_for_room};
 use crate::front::transport::{Call, Responder, Status, add_wait, decode, frame_of_reply, malformed};
-use crate::limits::WAITING_CALL_BYTES;
+use crate::limits::{SMALL_WRITE_BYTES, WAITING_CALL_BYTES};
 use crate::member::core::Core;
 use crate::memory::{Charge, Grant, Pool, Purpose};
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
@@ -47,12 +47,14 @@ pub struct PendingWrite {
     is_physical: bool,
     /// The room that the write has in the log, and since when.
     pub grant: Option<(Charge, Instant)>,
-    _call: Charge,
+    /// Counts the call once its [`Grant`] no longer does.
+    _call: Option<Charge>,
 }
 
 impl PendingWrite {
     fn with_grant(self, grant: Charge, now: Instant) -> Self {
-        Self { grant: Some((grant, now)), ..self }
+        let _call = Some(grant.account().charge(Purpose::Call, WAITING_CALL_BYTES));
+        Self { grant: Some((grant, now)), _call, ..self }
     }
 }
 
@@ -223,6 +225,13 @@ impl Kv {
         self.reads.gather(read.call.deadline, read);
     }
 
+    /// Ends the calls that wait for raft without a task of their own, if nobody wants their answer any more.
+    pub fn end_unwanted_calls(&self) {
+        let fail = |read, waited, status| self.answer_read(read, waited, Err(status));
+        self.reads.fail_unwanted(|read| read.respond.is_abandoned(), fail);
+        self.proposals.withdraw(|write| write.respond.is_abandoned());
+    }
+
     /// Answers a read that may be served, or whose confirmation has failed.
     pub fn answer_read(&self, read: PendingRead, waited: Duration, confirmed: Result<(), Status>) {
         let PendingRead { call, request, mut respond, held } = read;
@@ -260,9 +269,8 @@ impl Kv {
         let fresh = respond.record().filter(|record| record.waited.login == 0 && record.waited.database == 0);
         let now = fresh.map_or_else(Instant::now, |record| record.began);
         let deadline = write_deadline(core, now, call.deadline);
-        let grant = respond.account().grant(Pool::Log, data.len() + nested_bytes);
-        let _call = respond.account().charge(Purpose::Call, WAITING_CALL_BYTES);
-        let write = PendingWrite { respond, deadline, method, is_physical, grant: None, _call };
+        let grant = respond.account().grant(Pool::Log, (data.len() + nested_bytes).max(SMALL_WRITE_BYTES));
+        let write = PendingWrite { respond, deadline, method, is_physical, grant: None, _call: None };
 
         if let Grant::Ready(Some(grant)) = grant {
             return self.proposals.gather(id, data, deadline, requester, write.with_grant(grant, now));

@@ -63,12 +63,14 @@ impl<T> Proposals<T> {
 
     /// Withdraws the proposals of canceled calls, if they wait for a leader or may have been lost with one.
     pub fn withdraw(&self, is_canceled: impl Fn(&mut T) -> bool) {
-        if !self.core.raft().may_propose_later() {
-            return;
-        }
+        // Every call is asked, because that lets it free the memory of a closed connection.
         let mut waiting = self.waiting.borrow_mut();
         let canceled: HashSet<usize> =
             waiting.iter_mut().filter_map(|(slot, call)| is_canceled(call).then_some(slot)).collect();
+        if !self.core.raft().may_propose_later() {
+            return;
+        }
+
         let has_left = |waiter: &Waiter| match waiter {
             Waiter::Slot { worker, slot } => *worker == self.worker && canceled.contains(slot),
             _ => false,

@@ -58,15 +58,17 @@ impl<T> Reads<T> {
         reads.into_iter().map(move |(_, read)| (read, waited))
     }
 
-    /// Takes the reads whose deadline has passed, each with the time that it waited.
-    pub fn take_late(&self) -> Vec<(T, Duration)> {
+    /// Passes the reads whose deadline has passed or whose client has left to `fail`, with the time that they waited.
+    pub fn fail_unwanted(&self, is_canceled: impl Fn(&mut T) -> bool, mut fail: impl FnMut(T, Duration, Status)) {
         let now = Instant::now();
-        let mut late = Vec::new();
+        let is_late = |deadline: Option<Instant>| deadline.is_some_and(|deadline| deadline <= now);
         for (_, (began, reads)) in &mut *self.waiting.borrow_mut() {
-            let found = reads.extract_if(.., |(deadline, _)| deadline.is_some_and(|deadline| deadline <= now));
-            late.extend(found.map(|(_, read)| (read, now.duration_since(*began))));
+            for (deadline, read) in reads.extract_if(.., |(deadline, read)| is_late(*deadline) || is_canceled(read)) {
+                let status = if is_late(deadline) { Status::deadline_exceeded() } else { Status::canceled() };
+                fail(read, now.duration_since(*began), status);
+            }
+            reads.shrink_to_fit();
         }
-        late
     }
 }
 

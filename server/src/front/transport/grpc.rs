@@ -74,8 +74,13 @@ pub struct Responder {
 
 /// Where the response to a unary call goes.
 enum Receiver {
-    Connection { respond: h2::server::SendResponse<Payload>, content_type: HeaderValue },
+    Connection {
+        respond: h2::server::SendResponse<Payload>,
+        content_type: HeaderValue,
+    },
     Member(ReplySender),
+    /// The client has canceled the call. Its HTTP/2 stream would keep all memory of a closed connection allocated.
+    Gone,
 }
 
 impl Responder {
@@ -165,12 +170,13 @@ impl Responder {
     fn poll_canceled(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match &mut self.receiver {
             // An `Err` means that the whole connection closed.
-            Receiver::Connection { respond, .. } => respond.poll_reset(context).map(drop),
+            Receiver::Connection { respond, .. } => respond.poll_reset(context).map(|_| self.receiver = Receiver::Gone),
             Receiver::Member(sender) => sender.poll_canceled(context),
+            Receiver::Gone => Poll::Ready(()),
         }
     }
 
-    /// Whether the client has canceled the call.
+    /// Whether the client has canceled the call. If so, the call no longer keeps its connection's memory.
     pub fn is_abandoned(&mut self) -> bool {
         self.poll_canceled(&mut Context::from_waker(std::task::Waker::noop())).is_ready()
     }
@@ -180,6 +186,7 @@ impl Responder {
         let (mut respond, content_type) = match self.receiver {
             Receiver::Connection { respond, content_type } => (respond, content_type),
             Receiver::Member(sender) => return sender.reply(pieces),
+            Receiver::Gone => return,
         };
         let Ok(mut stream) = respond.send_response(head_of(content_type), false) else { return };
         if pieces.into_iter().all(|piece| stream.send_data(Payload::new(piece, &self.account), false).is_ok()) {
@@ -199,6 +206,7 @@ impl Responder {
         let (mut respond, content_type) = match self.receiver {
             Receiver::Connection { respond, content_type } => (respond, content_type),
             Receiver::Member(sender) => return sender.finish(Err(status.clone())),
+            Receiver::Gone => return,
         };
         let mut response = head_of(content_type);
         *response.status_mut() = http_status;
@@ -224,6 +232,7 @@ impl Responder {
                 StreamSink::Connection { stream, account: self.account }
             }
             Receiver::Member(sender) => StreamSink::Member(sender),
+            Receiver::Gone => return None,
         };
         // A unary call must not keep the grant of its request while its reply waits for another.
         let _held = self.request.filter(|_| self.meter.is_some());

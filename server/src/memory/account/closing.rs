@@ -3,12 +3,13 @@
 
 use std::cmp::Reverse;
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use super::{Account, Accounts};
 use crate::allocator;
-use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, SMALL_HOLDING_BYTES, STALL_TIME_MAX};
+use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, ENDED_CALL_BYTES, SMALL_HOLDING_BYTES, STALL_TIME_MAX};
 use crate::memory::Purpose;
 
 /// Why the member closes a client connection, and how much memory that connection holds.
@@ -69,14 +70,16 @@ impl Accounts {
         }
     }
 
-    /// Closes connections, and lets the others read again once those have freed their memory.
-    pub async fn evict(&self) {
+    /// Closes connections, and lets the others read again once those have freed their memory. `end_canceled_calls` must
+    /// end the calls that have no task to notice that.
+    pub async fn evict(&self, end_canceled_calls: impl FnOnce()) {
         let overruns = self.ledger.budget.overruns();
         self.close_holders();
 
         // The connections end in the next round of the thread's tasks, and their calls in the round after it.
         tokio::task::yield_now().await;
         tokio::task::yield_now().await;
+        end_canceled_calls();
         allocator::return_freed_memory();
 
         self.handled_overruns.set(overruns);
@@ -117,6 +120,13 @@ impl Account {
             self.closing.take().map_or(Poll::Pending, Poll::Ready)
         })
         .await
+    }
+
+    /// Records that the connection has accepted `count` calls in one turn of its task.
+    #[inline]
+    pub fn record_accepted(self: &Rc<Self>, count: usize) {
+        // Each call that goes on has a reference to its account.
+        self.calls_peak.update(|peak| peak.max(count).max(Rc::strong_count(self)));
     }
 
     /// Records that the connection has ended. Its calls may live on, but an eviction cannot free their memory.
@@ -160,6 +170,6 @@ impl Account {
     /// The most memory that closing the connection would free. That excludes calls which the member is executing.
     fn evictable_bytes(&self) -> usize {
         let [call, transfer, _served, _log, stream] = self.held.get();
-        call + transfer + stream + self.unread_event_bytes.get()
+        call + transfer + stream + self.unread_event_bytes.get() + self.calls_peak.get() * ENDED_CALL_BYTES
     }
 }

@@ -12,7 +12,10 @@ use kvorum_config::memory::anonymous_bytes;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use super::Account;
-use crate::limits::CONNECTION_BYTES;
+use crate::limits::{CONNECTION_BYTES, WAITING_CALL_BYTES};
+
+/// About the smallest request with its HTTP/2 frames. Each may become a waiting call.
+const REQUEST_BYTES_MIN: usize = 32;
 
 impl Account {
     /// Reads from the connection's socket, unless an eviction is due.
@@ -39,7 +42,8 @@ impl Account {
         self.active_at_sweep.set(self.all.sweeps.get());
 
         // Reading even a few bytes from the socket can make h2 or hyper enlarge the connection's buffers.
-        let unmeasured_bytes = self.all.unmeasured_bytes.get() + bytes + CONNECTION_BYTES as usize;
+        let taken_bytes = CONNECTION_BYTES as usize + bytes * (WAITING_CALL_BYTES / REQUEST_BYTES_MIN);
+        let unmeasured_bytes = self.all.unmeasured_bytes.get() + taken_bytes;
         if unmeasured_bytes < self.budget().unmeasured_bytes_max() {
             return self.all.unmeasured_bytes.set(unmeasured_bytes);
         }

@@ -3,14 +3,13 @@
 //! The members here see a control group that is only a folder, and the tests watch their anonymous memory. So the tests
 //! need no right to make real groups, and a failure tells how much a member took.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+mod raw_fleet;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::client::{key_range, put, watch_all, whole_range};
@@ -23,6 +22,7 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::containers::with_mounts;
+use raw_fleet::{RawFleet, frame, headers};
 
 const MEGABYTE: usize = 1_000_000;
 
@@ -235,29 +235,13 @@ async fn a_fleet_that_sends_half_requests_neither_fills_the_memory_nor_ends_a_qu
     let Some((mut member, peak)) = start() else { return };
     let quiet = member.client();
     let mut watch = quiet.watch(watch_all()).await;
-    let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
-        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
-    };
-    let connect = |_| {
-        let mut socket = TcpStream::connect(member.url().trim_start_matches("http://")).expect("the member listens");
-        socket
-            .write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, b"")[..]].concat())
-            .expect("it is open");
-        socket.read_exact(&mut [0]).expect("the member sends its settings");
-        socket
-    };
-    let mut fleet = Vec::from_iter((0..1_500).map(connect));
+    let mut fleet = RawFleet::connect(&member, 1_500);
 
     // A put of 60,000 bytes needs no grant. Its last thousand never come.
-    let headers = b"\x83\x86\x04\x14/etcdserverpb.KV/Put\x01\x01m\x0f\x10\x10application/grpc";
     let message = [&[0][..], &60_000_u32.to_be_bytes(), &[0; 59_000]].concat();
     let data = message.chunks(16_384).flat_map(|chunk| frame(0, 0, 1, chunk));
-    let request = Vec::from_iter(frame(1, 4, 1, headers).into_iter().chain(data));
-
-    // The member finds the requests of all clients in its sockets when it continues.
-    member.signal(Signal::STOP);
-    fleet.iter_mut().for_each(|socket| socket.write_all(&request).expect("the system takes it"));
-    member.signal(Signal::CONT);
+    let request = Vec::from_iter(headers(1, "Put").into_iter().chain(data));
+    fleet.send_at_once(&mut member, &request);
     member.until_logged("closed a client connection").await;
 
     for _ in 0..20 {
@@ -267,17 +251,48 @@ async fn a_fleet_that_sends_half_requests_neither_fills_the_memory_nor_ends_a_qu
     peak.check();
 }
 
+/// Starts two members, of which the second has little memory.
+fn start_pair(flag: &str) -> Option<(Cluster, Peak)> {
+    let program = Program::new("m", &tools::server_under_test());
+    let flags = ["--election-timeout=3000", "--connection-threads=2", flag];
+    let mut cluster = Cluster::prepare_all(&[&program; 2], flags.map(String::from).into());
+    let small = limited(cluster.members.remove(1))?;
+    cluster.members.push(small);
+    cluster.start_together().expect("the members start");
+    let peak = Peak::of(&cluster.members[1]);
+    Some((cluster, peak))
+}
+
+/// Sends a burst of small reads whose replies nobody takes, and then one of small puts.
+fn send_two_bursts(member: &mut Member) {
+    let [mut readers, mut writers] = [150, 300].map(|connections| RawFleet::connect(member, connections));
+    readers.call(member, 500, "Range", &key_range("small"));
+    writers.call(member, 100, "Put", &put("other", vec![b'v'; 900]));
+    assert!(member.is_running());
+}
+
+#[test]
+fn bursts_of_small_calls_do_not_fill_a_member_without_a_majority() {
+    let Some((mut cluster, peak)) = start_pair(FLAGS[0]) else { return };
+    cluster.members[0].signal(Signal::STOP);
+    send_two_bursts(&mut cluster.members[1]);
+    peak.check();
+}
+
+#[tokio::test]
+async fn bursts_of_small_calls_do_not_fill_a_member_whose_index_is_full() {
+    let Some((mut member, peak)) = start() else { return };
+    member.client().put("small", vec![b'v'; 3_000]).await;
+    fill(&member.client()).await;
+    send_two_bursts(&mut member);
+    peak.check();
+}
+
 #[tokio::test]
 async fn calls_that_outlive_their_connections_do_not_fill_a_member_without_a_majority() {
     let large = "k".repeat(60_000);
     for is_put in [true, false] {
-        let program = Program::new("m", &tools::server_under_test());
-        let flags = ["--election-timeout=3000", "--connection-threads=2", "--quota-backend-bytes=50000"];
-        let mut cluster = Cluster::prepare_all(&[&program; 2], flags.map(String::from).into());
-        let Some(small) = limited(cluster.members.remove(1)) else { return };
-        cluster.members.push(small);
-        cluster.start_together().expect("the members start");
-        let peak = Peak::of(&cluster.members[1]);
+        let Some((mut cluster, peak)) = start_pair("--quota-backend-bytes=50000") else { return };
         let fleet = Vec::from_iter((0..1_500).map(|_| Client::new(cluster.members[1].url())));
         for client in &fleet {
             client.status().await;
@@ -294,20 +309,13 @@ async fn calls_that_outlive_their_connections_do_not_fill_a_member_without_a_maj
     }
 }
 
-#[tokio::test]
-async fn small_puts_that_wait_for_a_stalled_disk_do_not_fill_the_memory() {
-    let Some((member, peak, disk)) = start_on_slow_disk() else { return };
-    let clients = Vec::from_iter((0..50).map(|_| Client::new(member.url())));
-
+#[test]
+fn small_puts_that_wait_for_a_stalled_disk_do_not_fill_the_memory() {
+    let Some((mut member, peak, disk)) = start_on_slow_disk() else { return };
+    let mut fleet = RawFleet::connect(&member, 200);
     disk.stall("wal");
-    let request = put("small", vec![b'v'; 100]);
-    let puts = clients.iter().cycle().take(100_000).map(|client| client.try_put(request.clone()));
-    let mut puts = FuturesUnordered::from_iter(puts);
-    let refusal = puts.next().await.expect("there are puts").expect_err("the disk has stalled");
-    // Even refused calls take memory in HTTP/2, so the member may have to close connections too.
-    if refusal.message() != EtcdError::RequestTooManyRequests.text() {
-        member.until_logged("closed a client connection").await;
-    }
+    fleet.call(&mut member, 500, "Put", &put("small", vec![b'v'; 100]));
+    assert!(member.is_running());
     peak.check();
 }
 

@@ -55,8 +55,8 @@ pub fn answer_later(reply: StoreReply, pending: PendingReply, progress: Progress
     tokio::task::spawn_local(finish(reply, pending, progress, held));
 }
 
-async fn finish(reply: StoreReply, pending: PendingReply, progress: Progress, held: [Charge; 2]) {
-    let turn = reply.turn().await;
+async fn finish(mut reply: StoreReply, pending: PendingReply, progress: Progress, held: [Charge; 2]) {
+    let Some(turn) = reply.turn().await else { return };
     // Its own bytes are no reason to refuse a reply.
     drop(held);
     if reply.is_overloaded() {

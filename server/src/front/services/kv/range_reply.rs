@@ -15,7 +15,7 @@ use crate::limits::{
 };
 use crate::memory::{Charge, Pool, Turn};
 
-pub fn answer(reply: StoreReply, request: &RangeRequest) {
+pub fn answer(mut reply: StoreReply, request: &RangeRequest) {
     let cursor = match reply.context.core.reader.range(request) {
         Ok(cursor) => cursor,
         Err(error) => return reply.fail_to_read(&error),
@@ -29,7 +29,7 @@ pub fn answer(reply: StoreReply, request: &RangeRequest) {
     }
     let request = request.clone();
     tokio::task::spawn_local(async move {
-        let turn = reply.turn().await;
+        let Some(turn) = reply.turn().await else { return };
         advance(reply, &request, cursor, Some(turn));
     });
 }
@@ -108,9 +108,10 @@ async fn finish(
     // A waiting range holds only one slice in memory. If all ran at once, each would hold most of its reply, and one
     // round of slices would take seconds.
     let turn = match turn {
-        Some(turn) => turn,
         None => reply.turn().await,
+        taken => taken,
     };
+    let Some(turn) = turn else { return };
 
     if let (Progress::More, Some(rest)) = (progress, cursor.measure_rest())
         && let Some(rest_bytes) = measure(&mut reply, rest).await

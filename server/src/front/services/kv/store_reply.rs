@@ -12,7 +12,7 @@ use crate::front::transport::{
     Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame, finish_head, frame_of_reply,
 };
 use crate::limits::{SMALL_SORT_BYTES_MAX, SPLIT_REPLY_BYTES_MIN, WAITING_CALL_BYTES};
-use crate::memory::{Charge, Pool, Purpose, Turn};
+use crate::memory::{Charge, Pool, Purpose, Turn, Turns};
 
 /// A call whose reply is being read.
 pub struct StoreReply {
@@ -21,10 +21,15 @@ pub struct StoreReply {
     pub respond: Responder,
 }
 
+async fn wait_for_turn(turns: &Rc<Turns>, respond: &mut Responder) -> Option<Turn> {
+    let account = Rc::clone(respond.account());
+    respond.unless_canceled(turns.take(&account)).await
+}
+
 impl StoreReply {
-    /// Waits until a reply of several slices may be built.
-    pub async fn turn(&self) -> Turn {
-        self.context.replies.long_turns.take(self.respond.account()).await
+    /// Waits until a reply of several slices may be built. `None` if the client has gone.
+    pub async fn turn(&mut self) -> Option<Turn> {
+        wait_for_turn(&self.context.replies.long_turns, &mut self.respond).await
     }
 
     /// Reads the first slice of a reply from the backend. Most replies end there, so this does not wait for the
@@ -33,8 +38,8 @@ impl StoreReply {
         &mut self,
         read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
     ) -> Result<Option<T>, Status> {
-        let _turn = self.context.replies.first_turns.take(self.respond.account()).await;
-        if !self.should_continue(0)? {
+        let turn = wait_for_turn(&self.context.replies.first_turns, &mut self.respond).await;
+        if turn.is_none() || !self.should_continue(0)? {
             return Ok(None);
         }
         timed_read(&mut self.respond, read).await?.map(Some).map_err(|error| self.owner.status(&error))
