@@ -77,6 +77,10 @@ pub const LOGGED_WRITE_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub const LOGGED_WRITE_BYTES_MIN: usize = 2 * 1024 * 1024;
 pub const LOG_QUEUE_TIME: Duration = Duration::from_millis(20);
 
+/// Linearizable reads that are confirmed together. A batch that doubled without limit would outgrow the memory between
+/// two measurements.
+pub const READ_BATCH_MAX: usize = 1024;
+
 /// How often work that waits for a measurement of the memory looks at the budget again.
 pub const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 

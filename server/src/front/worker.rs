@@ -16,7 +16,7 @@ use crate::front::services::kv::Kv;
 use crate::front::services::watch::Watch;
 use crate::front::thread::{CallContext, Callers, FlushSignal, Proposals, Reads, Replies, attach_watch_hub};
 use crate::front::transport::Status;
-use crate::limits::RENEWAL_GROUPS_PER_THREAD;
+use crate::limits::{READ_BATCH_MAX, RENEWAL_GROUPS_PER_THREAD};
 use crate::member::core::Core;
 use crate::member::core::turns::CountedThread;
 use crate::member::hashes::HashLimiter;
@@ -25,9 +25,6 @@ use crate::memory::{Accounts, Purpose};
 
 /// How often the thread looks for calls whose deadline has passed.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Reads answered before the connections may send the answers. Those of a whole election would fill the memory.
-const ANSWERS_PER_TURN_MAX: usize = 1024;
 
 /// Starts the tasks of the connection thread with this number. Returns what its connections pass their calls to.
 pub fn start(
@@ -87,12 +84,13 @@ async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
         let mail = poll_fn(|context| mailbox.poll_take(context)).await;
         answer_writes(&kv, mail.replies);
 
+        // The answers to all reads of an election would fill the memory, so the connections send them in between.
         let mut answered: usize = 0;
         for (batch, confirmed) in mail.reads {
             for (read, waited) in kv.reads.take(batch) {
                 kv.answer_read(read, waited, confirmed.map_err(Status::from));
                 answered += 1;
-                if answered.is_multiple_of(ANSWERS_PER_TURN_MAX) {
+                if answered.is_multiple_of(READ_BATCH_MAX) {
                     tokio::task::yield_now().await;
                 }
             }

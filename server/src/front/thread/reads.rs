@@ -9,6 +9,7 @@ use slab::Slab;
 
 use super::flush_signal::FlushSignal;
 use crate::front::transport::Status;
+use crate::limits::READ_BATCH_MAX;
 use crate::member::core::{Core, Waiter};
 
 /// A linearizable read that waits longer for its confirmation counts as slow, as in etcd.
@@ -24,7 +25,7 @@ pub struct Reads<T> {
     worker: usize,
     flush: Rc<FlushSignal>,
     gathered: RefCell<Batch<T>>,
-    /// One batch for each turn, and when it began to wait.
+    /// The batches, and when each began to wait.
     waiting: RefCell<Slab<(Instant, Batch<T>)>>,
 }
 
@@ -36,7 +37,7 @@ impl<T> Reads<T> {
     /// Adds a read to this turn's batch.
     pub fn gather(&self, deadline: Option<Instant>, read: T) {
         self.gathered.borrow_mut().push((deadline, read));
-        self.flush.set();
+        if self.gathered.borrow().len() < READ_BATCH_MAX { self.flush.set() } else { self.flush() }
     }
 
     /// Asks raft to confirm the batch.
