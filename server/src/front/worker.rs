@@ -84,7 +84,8 @@ async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
         let mail = poll_fn(|context| mailbox.poll_take(context)).await;
         answer_writes(&kv, mail.replies);
 
-        // The answers to all reads of an election would fill the memory, so the connections send them in between.
+        // Very many reads can pile up during an election. Yield while answering them, so that the connections can send
+        // the responses before those fill the memory.
         let mut answered: usize = 0;
         for (batch, confirmed) in mail.reads {
             for (read, waited) in kv.reads.take(batch) {
@@ -120,7 +121,8 @@ fn answer_writes(kv: &Kv, replies: Vec<Reply>) {
     }
 }
 
-/// Ends late and canceled calls, closes stalled connections, and reports to the member's budget, records and watchdog.
+/// Regularly ends calls that are canceled or past their deadline, and closes stalled connections. It also reports this
+/// thread's memory and activity, and tells the watchdog that the thread is alive.
 async fn sweep(worker: usize, kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accounts>) {
     let mut interval = tokio::time::interval(SWEEP_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -190,7 +190,7 @@ pub struct Account {
     held: Counts,
     /// The size of the unread watch events. It is not part of `held`, because connections share large values.
     unread_event_bytes: Cell<usize>,
-    /// About the most calls that the connection has had at once.
+    /// An estimate of the highest number of concurrent calls that this connection has had.
     calls_peak: Cell<usize>,
     /// How much the client has sent of large requests, and read of replies.
     moved_bytes: Cell<usize>,
@@ -258,13 +258,13 @@ impl Account {
         }
 
         // A part of the room is certain for each thread. So no thread starves, and no item is too large for ever.
-        // Small holdings never wait and are never taken back, so they do not use up that part.
+        // Connections that hold little do not count towards that part: they never wait, and may stall for ever.
         let certain = budget.room_per_thread(pool) / 4;
         let beyond_small = ledger.granted_from(pool, SizeClass::of(pool.small_holding_bytes() + 1));
         let fits = bytes <= free || beyond_small <= certain;
         let has_turn = !is_starved[pool as usize].get();
 
-        // Nor do smaller calls that pass out of turn, which can keep the room full for ever.
+        // A flood of smaller calls can keep the pool full for ever, so those do not count towards that part either.
         let passes_smaller = headroom > 0 && ledger.granted_from(pool, SizeClass::of(bytes)) <= certain;
         if (has_turn && fits) || passes_smaller { Choice::Take } else { Choice::Wait }
     }

@@ -198,12 +198,13 @@ impl Budget {
         self.guard_process(measured.anonymous_bytes);
     }
 
-    /// What the kernel had for sockets at the last measurement.
+    /// The kernel's memory for client sockets, as estimated at the last measurement.
     pub(super) fn socket_bytes(&self) -> u64 {
         self.socket_bytes.load(Relaxed)
     }
 
-    /// Takes note of the memory of the process and its sockets, and signals an overrun if it is about to run out.
+    /// Signals an overrun if the member is about to run out of memory. `used` is the memory of the process, including
+    /// its sockets.
     pub(super) fn guard_process(&self, used: u64) {
         let plan = self.plan();
         let step = plan.reserve() / 100;
@@ -316,8 +317,8 @@ impl Budget {
         self.overrun_at_bytes.load(Relaxed).saturating_sub(ceiling(self.plan())) as usize
     }
 
-    /// Whether calls have taken the process well beyond [`danger`]. Some outlive their evicted connections, as
-    /// grants of leases do that wait for a leader.
+    /// Whether calls have taken the process well beyond [`danger`]. That can happen because some calls outlive their
+    /// evicted connections, such as a `LeaseGrant` that waits for a leader.
     pub(super) fn have_evictions_failed(&self) -> bool {
         let plan = self.plan();
         self.overrun_at_bytes.load(Relaxed) > plan.limit - plan.reserve() / 8

@@ -63,7 +63,7 @@ impl<T> Proposals<T> {
 
     /// Withdraws the proposals of canceled calls, if they wait for a leader or may have been lost with one.
     pub fn withdraw(&self, is_canceled: impl Fn(&mut T) -> bool) {
-        // Every call is asked, because that lets it free the memory of a closed connection.
+        // Check for canceled calls even if nothing can be withdrawn: the check drops their HTTP/2 streams.
         let mut waiting = self.waiting.borrow_mut();
         let canceled: HashSet<usize> =
             waiting.iter_mut().filter_map(|(slot, call)| is_canceled(call).then_some(slot)).collect();

@@ -79,7 +79,8 @@ enum Receiver {
         content_type: HeaderValue,
     },
     Member(ReplySender),
-    /// The client has canceled the call. Its HTTP/2 stream would keep all memory of a closed connection allocated.
+    /// The client has canceled the call, so the call's HTTP/2 stream was dropped. h2 frees the memory of a closed
+    /// connection only when all its streams are dropped.
     Gone,
 }
 
@@ -176,7 +177,7 @@ impl Responder {
         }
     }
 
-    /// Whether the client has canceled the call. If so, the call no longer keeps its connection's memory.
+    /// Whether the client has canceled the call. If it has, this also drops the call's HTTP/2 stream.
     pub fn is_abandoned(&mut self) -> bool {
         self.poll_canceled(&mut Context::from_waker(std::task::Waker::noop())).is_ready()
     }

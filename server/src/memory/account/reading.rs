@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use super::Account;
 use crate::limits::{CONNECTION_BYTES, WAITING_CALL_BYTES};
 
-/// About the smallest request with its HTTP/2 frames. Each may become a waiting call.
+/// The approximate size of the smallest gRPC request on the wire. It bounds how many calls one socket read can start.
 const REQUEST_BYTES_MIN: usize = 32;
 
 impl Account {

@@ -27,7 +27,7 @@ async fn wait_for_turn(turns: &Rc<Turns>, respond: &mut Responder) -> Option<Tur
 }
 
 impl StoreReply {
-    /// Waits until a reply of several slices may be built. `None` if the client has gone.
+    /// Waits for this call's turn to read a large reply from the store. Returns `None` if the client cancels the call.
     pub async fn turn(&mut self) -> Option<Turn> {
         wait_for_turn(&self.context.replies.long_turns, &mut self.respond).await
     }
