@@ -18,6 +18,7 @@ const GO_DURATION_MAX: Duration = Duration::from_nanos(i64::MAX.unsigned_abs());
 /// # Panics
 /// When the message has 4 GiB or more, which no peer accepts.
 #[must_use]
+#[inline]
 pub fn head(message_bytes: usize) -> [u8; HEAD_BYTES] {
     let [a, b, c, d] = u32::try_from(message_bytes).expect("a message is smaller than 4 GiB").to_be_bytes();
     [0, a, b, c, d]

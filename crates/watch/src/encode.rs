@@ -43,17 +43,20 @@ impl SmallBuffer {
         self.length += 1;
     }
 
-    fn push_varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.push(value as u8);
-    }
-
     pub(super) fn as_slice(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
+}
+
+/// Writes a tag and a varint: a numeric field, or the beginning of a field with that length.
+#[inline(always)]
+fn write_number(tag: u8, mut number: u64, mut put: impl FnMut(u8)) {
+    put(tag);
+    while number >= 0x80 {
+        put(number as u8 | 0x80);
+        number >>= 7;
+    }
+    put(number as u8);
 }
 
 pub(super) fn header(source: &dyn HeaderSource, revision: i64) -> ResponseHeader {
@@ -71,14 +74,12 @@ pub(super) fn header_field(source: &dyn HeaderSource, revision: i64) -> SmallBuf
     let mut inner = SmallBuffer::new();
     for (number, value) in (1u8..).zip(fields) {
         if value != 0 {
-            inner.push(number << 3);
-            inner.push_varint(value);
+            write_number(number << 3, value, |byte| inner.push(byte));
         }
     }
 
     let mut field = SmallBuffer::new();
-    field.push(TAG_HEADER);
-    field.push_varint(inner.length as u64);
+    write_number(TAG_HEADER, inner.length as u64, |byte| field.push(byte));
     for byte in inner.as_slice() {
         field.push(*byte);
     }
@@ -123,23 +124,15 @@ impl<'a> EventRef<'a> {
 
     #[inline]
     pub(super) fn write(&self, sink: &mut impl Sink) {
-        let mut head = SmallBuffer::new();
-        head.push(TAG_EVENTS);
-        head.push_varint(self.message_length() as u64);
+        write_number(TAG_EVENTS, self.message_length() as u64, |byte| sink.put(&[byte]));
         if self.event.kind == EventKind::Delete {
-            head.push(TAG_EVENT_TYPE);
-            head.push(1);
+            sink.put(&[TAG_EVENT_TYPE, 1]);
         }
-        head.push(TAG_EVENT_KV);
-        head.push_varint(self.event.kv.len() as u64);
-        sink.put(head.as_slice());
+        write_number(TAG_EVENT_KV, self.event.kv.len() as u64, |byte| sink.put(&[byte]));
         sink.put_shared(&self.event.kv);
 
         if let Some(previous) = self.previous {
-            let mut head = SmallBuffer::new();
-            head.push(TAG_EVENT_PREVIOUS);
-            head.push_varint(previous.len() as u64);
-            sink.put(head.as_slice());
+            write_number(TAG_EVENT_PREVIOUS, previous.len() as u64, |byte| sink.put(&[byte]));
             sink.put_shared(previous);
         }
     }
@@ -156,20 +149,24 @@ pub(super) struct ResponseShape<'a> {
 
 impl ResponseShape<'_> {
     #[inline]
-    pub(super) fn watch_id_field(&self) -> SmallBuffer {
-        let mut field = SmallBuffer::new();
+    pub(super) fn write_watch_id(&self, put: impl FnMut(u8)) {
         if self.watch_id != 0 {
-            field.push(TAG_WATCH_ID);
-            field.push_varint(self.watch_id as u64);
+            write_number(TAG_WATCH_ID, self.watch_id as u64, put);
         }
-        field
+    }
+
+    /// The length of the header and the watch id, with which every response begins.
+    fn base_length(&self) -> usize {
+        let mut length = self.header_field.length;
+        self.write_watch_id(|_| length += 1);
+        length
     }
 }
 
 /// How many of the leading events go into the next response. A response has at least one whole revision, and further
 /// whole revisions as long as it stays within [`RESPONSE_BYTES_MAX`].
 pub(super) fn response_events(shape: ResponseShape<'_>, events: &[EventRef<'_>]) -> usize {
-    events_within(RESPONSE_BYTES_MAX - shape.header_field.length - shape.watch_id_field().length, events)
+    events_within(RESPONSE_BYTES_MAX - shape.base_length(), events)
 }
 
 /// How many of the leading events fit into `bytes_max`, in whole revisions. The first revision always fits.
@@ -188,14 +185,13 @@ pub(super) fn events_within(bytes_max: usize, events: &[EventRef<'_>]) -> usize 
 
 /// Appends the events as one response, or as several fragments. Returns the number of bytes appended.
 pub(super) fn append_events(outbox: &OutboxHandle, shape: ResponseShape<'_>, events: &[EventRef<'_>]) -> usize {
-    let watch_id = shape.watch_id_field();
-    let base = shape.header_field.length + watch_id.length;
+    let base = shape.base_length();
     let whole = base + events.iter().map(EventRef::field_length).sum::<usize>();
 
     let frame = |events: &[EventRef<'_>], length: usize, more: bool| {
         outbox.append(length, events.len(), |writer| {
             writer.put(shape.header_field.as_slice());
-            writer.put(watch_id.as_slice());
+            shape.write_watch_id(|byte| writer.put(&[byte]));
             if more {
                 writer.put(FRAGMENT_FLAG);
             }

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use kvorum_api::framing::{HEAD_BYTES, head};
 use kvorum_store::KvBytes;
 use tokio::sync::Notify;
@@ -169,6 +169,16 @@ impl OutboxState {
             self.tail_messages = 0;
             self.tail_events = 0;
         }
+    }
+
+    /// Fills the tail, and begins another with the rest of `bytes`. So each part of a long response is freed once it is
+    /// sent.
+    #[cold]
+    fn continue_in_new_tail(&mut self, bytes: &[u8]) {
+        let (fitting, rest) = bytes.split_at(TAKEN_BYTES_MAX.saturating_sub(self.tail.len()));
+        self.tail.extend_from_slice(fitting);
+        self.close_tail(false);
+        self.tail.extend_from_slice(rest);
     }
 
     fn take_chunk(&mut self) -> Option<Bytes> {
@@ -399,7 +409,7 @@ impl OutboxHandle {
                 if state.tail.is_empty() { state.last_tail_bytes[0].max(state.last_tail_bytes[1]) } else { 0 };
             state.tail.reserve(total.max(expected_bytes));
         }
-        state.tail.put_slice(&head(length));
+        state.tail.extend_from_slice(&head(length));
         let is_long = total > state.shared.limits.outbox_bytes;
         let share_bytes_min = if is_long { SHARE_BYTES_MIN_IF_LONG } else { SHARE_BYTES_MIN };
         let mut writer = FrameWriter { state: &mut state, written: HEAD_BYTES, share_bytes_min };
@@ -447,6 +457,7 @@ pub(super) trait Sink {
     fn share_bytes_min(&self) -> usize;
 
     /// Appends an encoded `KeyValue`: by reference if it is large, and otherwise as a copy.
+    #[inline]
     fn put_shared(&mut self, bytes: &KvBytes) {
         if bytes.len() < self.share_bytes_min() {
             self.put(bytes)
@@ -457,16 +468,14 @@ pub(super) trait Sink {
 }
 
 impl Sink for FrameWriter<'_> {
+    #[inline(always)]
     fn put(&mut self, bytes: &[u8]) {
-        // A long response gets several buffers, so that each is freed once it is sent.
-        let room = TAKEN_BYTES_MAX.saturating_sub(self.state.tail.len());
-        let (fitting, rest) = bytes.split_at(room.min(bytes.len()));
-        self.state.tail.put_slice(fitting);
-        if !rest.is_empty() {
-            self.state.close_tail(false);
-            self.state.tail.put_slice(rest);
-        }
         self.written += bytes.len();
+        if self.state.tail.len() + bytes.len() <= TAKEN_BYTES_MAX {
+            self.state.tail.extend_from_slice(bytes);
+        } else {
+            self.state.continue_in_new_tail(bytes);
+        }
     }
 
     fn put_piece(&mut self, bytes: Bytes) {

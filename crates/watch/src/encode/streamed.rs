@@ -48,7 +48,8 @@ pub(crate) struct MeasuredResponse {
 
 impl MeasuredResponse {
     pub(crate) fn new(watch: Watch, shape: ResponseShape<'_>, first: Place) -> Self {
-        let base = [shape.header_field.as_slice(), shape.watch_id_field().as_slice()].concat();
+        let mut base = shape.header_field.as_slice().to_vec();
+        shape.write_watch_id(|byte| base.push(byte));
         let fragment_bytes = shape.fragment_bytes.unwrap_or(usize::MAX);
         Self { watch, base, fragment_bytes, fragments: VecDeque::new(), first }
     }
