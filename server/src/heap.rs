@@ -24,8 +24,9 @@ thread_local! {
     static SEEN_RETURNS: Cell<usize> = const { Cell::new(0) };
 }
 
-// SAFETY: this is the declaration in `mimalloc.h`, and any thread may call it at any time.
+// SAFETY: these are the declarations in `mimalloc.h`, and any thread may call them at any time.
 unsafe extern "C" {
+    safe fn mi_malloc(bytes: usize) -> *mut u8;
     safe fn mi_collect(force: bool);
 }
 
@@ -38,13 +39,14 @@ pub fn return_freed_memory() {
 
 pub struct Heap;
 
-// SAFETY: each method passes its arguments on to mimalloc unchanged.
+// SAFETY: each method passes its arguments on to mimalloc unchanged. All its blocks are aligned like a pointer.
 unsafe impl GlobalAlloc for Heap {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if layout.size() >= CHECKED_BYTES_MIN {
-            release_empty_pages_if_asked();
+        if layout.size() < CHECKED_BYTES_MIN && layout.align() <= align_of::<usize>() {
+            return mi_malloc(layout.size());
         }
+        release_empty_pages_if_asked();
         unsafe { MiMalloc.alloc(layout) }
     }
 

@@ -106,18 +106,18 @@ fn answer_writes(kv: &Kv, replies: Vec<Reply>) {
     }
 
     let mut granted_bytes = 0;
-    let mut latency = Duration::ZERO;
+    let mut oldest = kv.last_applied.get();
     for Reply { slot, outcome, entry_index } in replies {
         let write = kv.proposals.take(slot);
-        if let (Ok(_), Some((grant, granted_at))) = (&outcome, &write.grant) {
-            granted_bytes += grant.bytes();
-            latency = latency.max(kv.last_applied.get() - *granted_at);
+        if let (Ok(_), Some(room)) = (&outcome, &write.in_log) {
+            granted_bytes += room.grant.bytes();
+            oldest = oldest.min(room.since);
         }
         kv.answer_write(write, outcome, entry_index);
     }
 
     if granted_bytes > 0 {
-        kv.context.core.budget.record_applied(granted_bytes, latency);
+        kv.context.core.budget.record_applied(granted_bytes, kv.last_applied.get() - oldest);
     }
 }
 

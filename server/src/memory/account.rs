@@ -213,6 +213,7 @@ impl Drop for Account {
 
 impl Account {
     /// Counts memory that is taken already.
+    #[inline]
     pub fn charge(self: &Rc<Self>, purpose: Purpose, bytes: usize) -> Charge {
         let mut charge = Charge { account: Rc::clone(self), purpose, bytes: 0 };
         charge.set(bytes);
@@ -384,10 +385,14 @@ impl Charge {
     /// Changes the number of bytes, without waiting.
     #[inline]
     pub fn set(&mut self, bytes: usize) {
-        let before = std::mem::replace(&mut self.bytes, bytes);
-        if before == bytes {
-            return;
+        if bytes != self.bytes {
+            self.resize(bytes);
         }
+    }
+
+    #[inline]
+    fn resize(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
         let Account { all, held, .. } = &*self.account;
         held.resize(self.purpose, before, bytes);
         all.ledger.resize(self.purpose, before, bytes);
@@ -434,6 +439,7 @@ impl Charge {
 }
 
 impl Drop for Charge {
+    #[inline]
     fn drop(&mut self) {
         self.set(0);
     }

@@ -45,16 +45,23 @@ pub struct PendingWrite {
     method: GrpcMethod,
     /// Whether this is a physical compaction, which is answered only when its revisions are gone.
     is_physical: bool,
-    /// The room that the write has in the log, and since when.
-    pub grant: Option<(Charge, Instant)>,
-    /// Counts the call once its [`Grant`] no longer does.
-    _call: Option<Charge>,
+    /// `None` until the write has its turn.
+    pub in_log: Option<LogRoom>,
+}
+
+/// The room that a write has in the log.
+pub struct LogRoom {
+    pub grant: Charge,
+    pub since: Instant,
+    /// Counts the waiting call, as its [`Grant`] did before.
+    _call: Charge,
 }
 
 impl PendingWrite {
+    #[inline]
     fn with_grant(self, grant: Charge, now: Instant) -> Self {
-        let _call = Some(grant.account().charge(Purpose::Call, WAITING_CALL_BYTES));
-        Self { grant: Some((grant, now)), _call, ..self }
+        let _call = grant.account().charge(Purpose::Call, WAITING_CALL_BYTES);
+        Self { in_log: Some(LogRoom { grant, since: now, _call }), ..self }
     }
 }
 
@@ -270,7 +277,7 @@ impl Kv {
         let now = fresh.map_or_else(Instant::now, |record| record.began);
         let deadline = write_deadline(core, now, call.deadline);
         let grant = respond.account().grant(Pool::Log, (data.len() + nested_bytes).max(SMALL_WRITE_BYTES));
-        let write = PendingWrite { respond, deadline, method, is_physical, grant: None, _call: None };
+        let write = PendingWrite { respond, deadline, method, is_physical, in_log: None };
 
         if let Grant::Ready(Some(grant)) = grant {
             return self.proposals.gather(id, data, deadline, requester, write.with_grant(grant, now));

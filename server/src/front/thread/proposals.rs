@@ -36,6 +36,7 @@ impl<T> Proposals<T> {
     }
 
     /// Adds an encoded request to this turn's batch.
+    #[inline]
     pub fn gather(&self, id: u64, data: Bytes, deadline: Instant, requester: Option<Requester>, call: T) {
         if let Some(requester) = requester {
             self.requesters.borrow_mut().push((id, requester));

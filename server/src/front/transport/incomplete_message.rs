@@ -48,6 +48,7 @@ impl Drop for Pause {
 }
 
 impl IncompleteMessage {
+    #[inline]
     pub fn new(account: &Rc<Account>) -> Self {
         Self { held: account.charge(Purpose::Call, 0), received_bytes: 0, state: State::Ungranted, time_left: None }
     }
@@ -116,8 +117,12 @@ impl IncompleteMessage {
     }
 
     /// Call this when the message is complete or no longer wanted.
+    #[inline]
     pub fn clear(&mut self) {
-        *self = Self::new(self.held.account());
+        // Most messages arrive in one piece.
+        if self.held.bytes() > 0 || !matches!(self.state, State::Ungranted) {
+            *self = Self::new(self.held.account());
+        }
     }
 }
 

@@ -22,6 +22,9 @@ pub struct StoreReply {
 }
 
 async fn wait_for_turn(turns: &Rc<Turns>, respond: &mut Responder) -> Option<Turn> {
+    if let Some(turn) = turns.try_take() {
+        return Some(turn);
+    }
     let account = Rc::clone(respond.account());
     respond.unless_canceled(turns.take(&account)).await
 }
