@@ -182,10 +182,11 @@ impl Budget {
         self.calls_max.store(calls_max as usize, Relaxed);
         self.planned_for_calls.store(plan.calls(measured.fixed_bytes() + store.value_bytes) as usize, Relaxed);
 
-        // Calls give way to what stays, so a flood of them does not keep connections and watches out.
-        let lasting_ceiling = (lasting_ceiling(plan) + call_bytes).min(ceiling(plan));
-        self.streams_max.store(share(stream_bytes, lasting_ceiling) as usize, Relaxed);
-        let further_connections = lasting_ceiling.saturating_sub(used) / CONNECTION_BYTES;
+        self.streams_max.store(share(stream_bytes, lasting_ceiling(plan)) as usize, Relaxed);
+
+        // A flood of calls must not keep new clients out, so those may take some of its memory.
+        let connection_ceiling = (lasting_ceiling(plan) + call_bytes).min(ceiling(plan));
+        let further_connections = connection_ceiling.saturating_sub(used) / CONNECTION_BYTES;
         self.connections_max.store((connections + further_connections).max(CONNECTIONS_MIN), Relaxed);
 
         let planned = plan.index_max().min(plan.shared().saturating_sub(stream_bytes)).saturating_sub(withheld_bytes);
@@ -295,12 +296,16 @@ impl Budget {
     /// What sorts and other calls may hold together. A sort cannot wait, and the measurement includes freed memory that
     /// it would reuse. So the measurement is only a last limit.
     pub fn sorting_bytes_max(&self) -> usize {
-        (self.planned_for_calls.load(Relaxed) / 5 * 3).min(self.calls_max.load(Relaxed))
+        self.fifths_of_calls(3)
     }
 
     /// The higher limit for a connection's only sort, so that other clients' sorts do not block it.
     pub fn lone_sorting_bytes_max(&self) -> usize {
-        (self.planned_for_calls.load(Relaxed) / 5 * 4).min(self.calls_max.load(Relaxed))
+        self.fifths_of_calls(4)
+    }
+
+    fn fifths_of_calls(&self, fifths: usize) -> usize {
+        (self.planned_for_calls.load(Relaxed) / 5 * fifths).min(self.calls_max.load(Relaxed))
     }
 
     pub fn call_bytes(&self) -> usize {

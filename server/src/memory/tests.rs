@@ -271,6 +271,14 @@ fn watchers_do_not_get_memory_that_deleted_keys_have_not_returned() {
 }
 
 #[test]
+fn watchers_do_not_grow_into_the_memory_of_calls() {
+    let calls = Account::for_test().charge(Purpose::Call, 30 * MIB);
+    let _watchers = calls.account().charge(Purpose::Stream, 60 * MIB);
+    measure(calls.account().budget(), 40, 1, 205);
+    assert_eq!(calls.account().budget().free_for_streams(), 3 * MIB);
+}
+
+#[test]
 fn a_sort_loses_its_share_only_if_the_process_would_exceed_its_ceiling() {
     let budget = budget();
     for (anonymous_mib, sort_mib) in [(20, 96), (120, 96), (200, 32)] {
@@ -365,6 +373,19 @@ fn many_small_holders_are_evicted_too_but_not_for_bytes_that_they_share() {
     evict(&accounts);
     let is_evicted = |charge: &&Charge| closing(charge.account()).is_some();
     assert_eq!((held.iter().filter(is_evicted).count(), is_evicted(&&idle)), (58, false));
+}
+
+#[test]
+fn a_client_is_not_evicted_for_one_reply_beside_thousands_that_hold_a_little_less() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let hold = |bytes| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Transfer, bytes);
+    let quiet = hold(30_000);
+    let crowd = Vec::from_iter((0..1_300).map(|_| hold(15_000)));
+
+    measure(quiet.account().budget(), 0, 1_301, 244);
+    evict(&accounts);
+    assert_eq!(closing(quiet.account()), None);
+    assert_eq!(closing(crowd[1_299].account()), Some(ClosingReason::Evicted));
 }
 
 #[test]

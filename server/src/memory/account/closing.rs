@@ -159,12 +159,13 @@ impl Account {
     }
 
     /// Silent clients that hold memory are evicted first, then those that hold most, and last the newest of the rest.
+    /// Holdings count as equal if they are smaller than the connection itself, so one ordinary reply does not decide.
     fn eviction_rank(&self) -> (bool, usize, usize) {
         let [call, transfer, ..] = self.held.get();
         let bytes = self.evictable_bytes();
         let awaits_client = call + transfer + self.unread_event_bytes.get() > SMALL_HOLDING_BYTES;
         let is_silent = self.all.sweeps.get() > self.active_at_sweep.get() + 1;
-        (is_silent && awaits_client, bytes.max(SMALL_HOLDING_BYTES), self.number)
+        (is_silent && awaits_client, bytes.max(CONNECTION_BYTES as usize), self.number)
     }
 
     /// The most memory that closing the connection would free. That excludes calls which the member is executing.
