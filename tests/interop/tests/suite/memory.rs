@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::client::{key_range, put, watch_all, whole_range};
+use kvorum_testkit::frames::{DATA, frame};
 use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::slow_disk::{SlowDisk, SyncTime};
 use kvorum_testkit::wait::{until, until_value};
@@ -22,7 +23,7 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::containers::with_mounts;
-use raw_fleet::{RawFleet, frame, headers};
+use raw_fleet::{RawFleet, headers};
 
 const MEGABYTE: usize = 1_000_000;
 
@@ -239,7 +240,7 @@ async fn a_fleet_that_sends_half_requests_neither_fills_the_memory_nor_ends_a_qu
 
     // A put of 60,000 bytes needs no grant. Its last thousand never come.
     let message = [&[0][..], &60_000_u32.to_be_bytes(), &[0; 59_000]].concat();
-    let data = message.chunks(16_384).flat_map(|chunk| frame(0, 0, 1, chunk));
+    let data = message.chunks(16_384).flat_map(|chunk| frame(DATA, 0, 1, chunk));
     let request = Vec::from_iter(headers(1, "Put").into_iter().chain(data));
     fleet.send_at_once(&mut member, &request);
     member.until_logged("closed a client connection").await;
@@ -314,7 +315,8 @@ fn small_puts_that_wait_for_a_stalled_disk_do_not_fill_the_memory() {
     let Some((mut member, peak, disk)) = start_on_slow_disk() else { return };
     let mut fleet = RawFleet::connect(&member, 200);
     disk.stall("wal");
-    fleet.call(&mut member, 500, "Put", &put("small", vec![b'v'; 100]));
+    let turned_away = fleet.call(&mut member, 500, "Put", &put("small", vec![b'v'; 100]));
+    assert!(turned_away > 0, "no put can succeed, and they do not all fit");
     assert!(member.is_running());
     peak.check();
 }

@@ -3,29 +3,24 @@
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
+use kvorum_testkit::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, SETTINGS, frame};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::wait;
 use prost::Message;
 use rustix::process::Signal;
 
-const PING: u8 = 6;
-
-pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-}
-
 /// Begins a call of the KV service.
 pub fn headers(stream: u32, method: &str) -> Vec<u8> {
     let path = format!("/etcdserverpb.KV/{method}");
     let block = [b"\x83\x86\x04", &[path.len() as u8][..], path.as_bytes(), b"\x01\x01m\x0f\x10\x10application/grpc"];
-    frame(1, 4, stream, &block.concat())
+    frame(HEADERS, END_HEADERS, stream, &block.concat())
 }
 
 pub struct RawFleet(Vec<TcpStream>);
 
 impl RawFleet {
     pub fn connect(member: &Member, connections: usize) -> Self {
-        let preface = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, b"")[..]].concat();
+        let preface = [PREFACE, &frame(SETTINGS, 0, 0, b"")].concat();
         let connect = |_| {
             let address = member.url().trim_start_matches("http://");
             let mut socket = TcpStream::connect(address).expect("the member listens");
@@ -47,16 +42,16 @@ impl RawFleet {
     }
 
     /// Makes so many calls on each connection, and waits until the member has read them or closed the connection.
-    /// No connection takes more than 64 KiB of replies.
-    pub fn call(&mut self, member: &mut Member, calls: u32, method: &str, request: &impl Message) {
+    /// No connection takes more than 64 KiB of replies. Returns how many connections got an answer or were closed.
+    pub fn call(&mut self, member: &mut Member, calls: u32, method: &str, request: &impl Message) -> usize {
         let message = [&[0][..], &(request.encoded_len() as u32).to_be_bytes(), &request.encode_to_vec()].concat();
-        let call = |number: u32| [headers(2 * number + 1, method), frame(0, 1, 2 * number + 1, &message)].concat();
-        let frames = Vec::from_iter((0..calls).flat_map(call).chain(frame(PING, 0, 0, &[0; 8])));
+        let call = |stream| [headers(stream, method), frame(DATA, END_STREAM, stream, &message)].concat();
+        let calls = (0..calls).flat_map(|number| call(2 * number + 1));
+        let frames = Vec::from_iter(calls.chain(frame(PING, 0, 0, &[0; 8])));
         self.send_at_once(member, &frames);
 
-        for socket in &mut self.0 {
-            read_until_ping(socket).or_else(unless_closed).expect("the member reads on");
-        }
+        let is_ended = |socket| read_until_ping(socket).or_else(|error| unless_closed(error).map(|()| true));
+        self.0.iter_mut().map(is_ended).map(|is_ended| usize::from(is_ended.expect("the member reads on"))).sum()
     }
 }
 
@@ -68,9 +63,15 @@ fn read_frame(socket: &mut TcpStream) -> io::Result<u8> {
     Ok(head[3])
 }
 
-fn read_until_ping(socket: &mut TcpStream) -> io::Result<()> {
-    while read_frame(socket)? != PING {}
-    Ok(())
+/// Returns whether a call was answered before the ping.
+fn read_until_ping(socket: &mut TcpStream) -> io::Result<bool> {
+    let mut is_answered = false;
+    loop {
+        match read_frame(socket)? {
+            PING => return Ok(is_answered),
+            kind => is_answered |= kind == HEADERS,
+        }
+    }
 }
 
 fn unless_closed(error: io::Error) -> io::Result<()> {
