@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use mimalloc::MiMalloc;
 
-/// Smaller allocations do not look at [`RETURNS`], because they are the frequent ones.
+/// Smaller allocations are the frequent ones, so they take a shortcut that does not look at [`RETURNS`].
 const CHECKED_BYTES_MIN: usize = 1024;
 
 /// Counts the calls of [`return_freed_memory`].

@@ -322,7 +322,7 @@ impl Dispatcher {
             return respond.fail(&EtcdError::NoLeader.into());
         }
         // A client that leaks watches must still be able to renew its leases.
-        let is_excused = call.method == M::LeaseKeepAlive && core.budget.free_for_streams() > 0;
+        let is_excused = call.method == M::LeaseKeepAlive && core.budget.left_for_streams() > 0;
         if !is_excused && !respond.account().has_room_for_streams() {
             return self.context.replies.fail(call.method, respond, EtcdError::RequestTooManyRequests);
         }

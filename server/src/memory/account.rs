@@ -273,7 +273,8 @@ impl Account {
     /// Whether the connection holds so much memory that its further calls get "too many requests".
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.is_at_cap() || is_too_much(self.bytes(), || self.budget().free_for_calls())
+        let (bytes, budget) = (self.bytes(), self.budget());
+        self.is_at_cap() || (is_too_much(bytes, || budget.free_for_calls()) && bytes >= budget.modest_holding_bytes())
     }
 
     /// Whether a request that has arrived without a grant must be dropped, although the connection may not be full.

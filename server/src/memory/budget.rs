@@ -131,10 +131,15 @@ pub struct Budget {
     connections_max: AtomicU64,
     /// The memory limit for all calls, including waiting ones: their present use, plus the room below [`ceiling`].
     calls_max: AtomicUsize,
+    /// A quarter of each connection's equal share of `calls_max`.
+    modest_holding_bytes: AtomicUsize,
     /// What the plan leaves to calls.
     planned_for_calls: AtomicUsize,
-    /// The memory limit for streams and watchers: their present use, plus the room below [`lasting_ceiling`].
+    /// The memory limit for streams and watchers: their present use, plus the room below [`lasting_ceiling`] once all
+    /// calls have ended.
     streams_max: AtomicUsize,
+    /// The part of `streams_max` that they may take before the next measurement.
+    streams_max_for_now: AtomicUsize,
     is_exhausted: AtomicBool,
     socket_bytes: AtomicU64,
     unmeasured_bytes_max: AtomicUsize,
@@ -178,13 +183,20 @@ impl Budget {
         // Every share has a floor, because a member must serve even if something else fills its memory.
         let share = |held: u64, ceiling: u64| (held + ceiling).saturating_sub(used).max(plan.calls_min());
 
-        let calls_max = share(call_bytes, ceiling(plan));
+        // A waiting request is counted before its bytes arrive, so the measurement alone would admit too many. Beside a
+        // large index, calls may borrow from the reserve.
+        let counted_calls_max = plan.calls(measured.fixed_bytes()).max(plan.reserve() / 3 * 2);
+        let calls_max = share(call_bytes, ceiling(plan)).min(counted_calls_max);
         self.calls_max.store(calls_max as usize, Relaxed);
+        self.modest_holding_bytes.store((calls_max / connections.max(1) / 4) as usize, Relaxed);
         self.planned_for_calls.store(plan.calls(measured.fixed_bytes() + store.value_bytes) as usize, Relaxed);
 
-        self.streams_max.store(share(stream_bytes, lasting_ceiling(plan)) as usize, Relaxed);
+        // Calls give way to what stays, so a flood of them does not keep watches and connections out. But calls need
+        // time to end, so streams take their memory in small steps. That stops only those who hold very many.
+        self.streams_max.store(share(stream_bytes + call_bytes, lasting_ceiling(plan)) as usize, Relaxed);
+        let for_now = share(stream_bytes, lasting_ceiling(plan)).max(stream_bytes + plan.calls_min() / 8);
+        self.streams_max_for_now.store(for_now as usize, Relaxed);
 
-        // A flood of calls must not keep new clients out, so those may take some of its memory.
         let connection_ceiling = (lasting_ceiling(plan) + call_bytes).min(ceiling(plan));
         let further_connections = connection_ceiling.saturating_sub(used) / CONNECTION_BYTES;
         self.connections_max.store((connections + further_connections).max(CONNECTIONS_MIN), Relaxed);
@@ -317,6 +329,11 @@ impl Budget {
         self.calls_max.load(Relaxed).saturating_sub(self.call_bytes())
     }
 
+    /// A connection whose calls hold less than this is not what fills the memory, so none of them is refused.
+    pub(super) fn modest_holding_bytes(&self) -> usize {
+        self.modest_holding_bytes.load(Relaxed)
+    }
+
     /// The bytes by which the process exceeded its memory ceiling when it was last about to run out of memory.
     pub(super) fn excess_bytes(&self) -> usize {
         self.overrun_at_bytes.load(Relaxed).saturating_sub(ceiling(self.plan())) as usize
@@ -362,8 +379,13 @@ impl Budget {
         self.held[Purpose::Stream as usize].load(Relaxed)
     }
 
-    /// How much more the streams and watchers may take. They leave the index room to grow.
+    /// How much more the streams and watchers may take now.
     pub fn free_for_streams(&self) -> usize {
+        self.streams_max_for_now.load(Relaxed).saturating_sub(self.stream_bytes()).min(self.left_for_streams())
+    }
+
+    /// How much more they may take once the calls have given way. They leave the index room to grow.
+    pub fn left_for_streams(&self) -> usize {
         let beside_index = self.plan().calls(self.index_bytes() + self.withheld_bytes.load(Relaxed)) as usize;
         (beside_index / 8 * 7).min(self.streams_max.load(Relaxed)).saturating_sub(self.stream_bytes())
     }
@@ -372,7 +394,7 @@ impl Budget {
     pub fn used_share_of_streams(&self) -> f64 {
         let used = self.stream_bytes() as f64;
         let times_free = HOLDING_PER_FREE_BYTE as f64;
-        used / ((used + self.free_for_streams() as f64) * times_free / (times_free + 1.0))
+        used / ((used + self.left_for_streams() as f64) * times_free / (times_free + 1.0))
     }
 
     /// The bytes of stored values that one transaction may write again, with `ignore_value`. That cannot be done in

@@ -227,7 +227,8 @@ fn only_connections_that_hold_much_are_refused() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let mut held = [0, 4 * MIB, 1_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
     let anonymous_bytes = super::budget::ceiling(PLAN) - (172 << 20);
-    held[0].account().budget().update(PLAN, &Measurement { anonymous_bytes, ..Measurement::default() });
+    let measured = Measurement { anonymous_bytes, connections: 20, ..Measurement::default() };
+    held[0].account().budget().update(PLAN, &measured);
     for (flood_mib, refused) in [(137, 0), (138, 1), (170, 1), (172, 2), (0, 0)] {
         held[0].set(flood_mib * MIB);
         assert_eq!(held.iter().filter(|charge| charge.account().is_full()).count(), refused, "{flood_mib}");
@@ -244,6 +245,23 @@ fn waiting_calls_borrow_only_what_the_process_does_not_use() {
         waiting.account().budget().update(plan, &measured);
         assert_eq!(waiting.account().is_full(), is_refused, "{anonymous_mib} MiB");
     }
+}
+
+#[test]
+fn a_flood_does_not_get_the_calls_of_a_modest_connection_refused() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let held = [120 * MIB, 200_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
+    for (connections, expected) in [(100, [true, false]), (1_000, [true, true])] {
+        measure(held[0].account().budget(), 0, connections, 235);
+        assert_eq!(held.each_ref().map(|calls| calls.account().is_full()), expected, "{connections} connections");
+    }
+}
+
+#[test]
+fn waiting_requests_whose_bytes_have_not_arrived_get_no_more_than_the_plan() {
+    let waiting = Account::for_test().charge(Purpose::Call, 120 * MIB);
+    measure(waiting.account().budget(), 0, 0, 30);
+    assert_eq!(waiting.account().budget().free_for_calls(), 40 * MIB);
 }
 
 /// Tells the budget of a member with 256 MiB what was measured.
@@ -271,11 +289,23 @@ fn watchers_do_not_get_memory_that_deleted_keys_have_not_returned() {
 }
 
 #[test]
-fn watchers_do_not_grow_into_the_memory_of_calls() {
+fn watchers_do_not_take_the_memory_of_calls_at_once() {
     let calls = Account::for_test().charge(Purpose::Call, 30 * MIB);
     let _watchers = calls.account().charge(Purpose::Stream, 60 * MIB);
     measure(calls.account().budget(), 40, 1, 205);
     assert_eq!(calls.account().budget().free_for_streams(), 3 * MIB);
+}
+
+#[test]
+fn a_flood_of_calls_stops_only_connections_with_very_many_watchers() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let flood = accounts.open(None).charge(Purpose::Call, 140 * MIB);
+    let held = [MIB, 20 * MIB].map(|bytes| accounts.open(None).charge(Purpose::Stream, bytes));
+    let budget = flood.account().budget();
+
+    measure(budget, 0, 3, 235);
+    assert_eq!(held.each_ref().map(|watchers| watchers.account().has_room_for_streams()), [true, false]);
+    assert!(budget.used_share_of_streams() < 0.25, "the watchers are not what fills the memory");
 }
 
 #[test]
