@@ -226,10 +226,10 @@ fn a_connection_that_waits_for_the_disk_has_not_stalled() {
 fn only_connections_that_hold_much_are_refused() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let mut held = [0, 4 * MIB, 1_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
-    let anonymous_bytes = super::budget::ceiling(PLAN) - (172 << 20);
+    let anonymous_bytes = super::budget::ceiling(PLAN) - (171 << 20);
     let measured = Measurement { anonymous_bytes, connections: 20, ..Measurement::default() };
     held[0].account().budget().update(PLAN, &measured);
-    for (flood_mib, refused) in [(137, 0), (138, 1), (170, 1), (172, 2), (0, 0)] {
+    for (flood_mib, refused) in [(136, 0), (137, 1), (169, 1), (171, 2), (0, 0)] {
         held[0].set(flood_mib * MIB);
         assert_eq!(held.iter().filter(|charge| charge.account().is_full()).count(), refused, "{flood_mib}");
     }
