@@ -194,7 +194,8 @@ pub struct Account {
     calls_peak: Cell<usize>,
     /// How much the client has sent of large requests, and read of replies.
     moved_bytes: Cell<usize>,
-    /// The value of [`Accounts::sweeps`] when the client last sent or read anything.
+    /// The value of [`Accounts::sweeps`] when the client last sent or read anything, or when the connection began to
+    /// hold much.
     active_at_sweep: Cell<u64>,
     /// The requests that are not read because they wait for a grant.
     paused_streams: Cell<u32>,
@@ -318,6 +319,7 @@ impl Account {
 
     /// Records that the unread events of one Watch stream have changed from `before` to `now` bytes.
     pub fn record_unread_events(&self, before: usize, now: usize) {
+        self.excuse_silence();
         self.unread_event_bytes.update(|bytes| bytes + now - before);
     }
 
@@ -394,6 +396,10 @@ impl Charge {
     #[inline]
     fn resize(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
+        if bytes > before {
+            self.account.excuse_silence();
+        }
+
         let Account { all, held, .. } = &*self.account;
         held.resize(self.purpose, before, bytes);
         all.ledger.resize(self.purpose, before, bytes);

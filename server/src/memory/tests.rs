@@ -465,6 +465,35 @@ fn a_silent_client_is_evicted_before_a_busy_one_that_holds_more() {
     assert_eq!(held.each_ref().map(|charge| closing(charge.account())), [Some(ClosingReason::Evicted), None]);
 }
 
+#[test]
+fn a_client_that_has_waited_for_its_reply_is_not_silent() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let [reader, watcher, flood] = [(); 3].map(|()| accounts.open("10.0.0.1:1".parse().ok()));
+    let _calls = [reader.charge(Purpose::Call, 4_000), flood.charge(Purpose::Call, 20 * MIB)];
+    for _ in 0..3 {
+        accounts.close_stalled(Duration::from_secs(1));
+        flood.record_moved(1);
+    }
+    let _reply = reader.charge(Purpose::Transfer, 30_000);
+    watcher.record_unread_events(0, 30_000);
+
+    measure(flood.budget(), 0, 3, 241);
+    evict(&accounts);
+    assert_eq!([reader, watcher, flood].map(|account| closing(&account).is_some()), [false, false, true]);
+}
+
+#[test]
+fn hundreds_of_watchers_do_not_get_a_client_evicted_before_a_crowd_but_thousands_do() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let hold = |purpose, bytes| accounts.open("10.0.0.1:1".parse().ok()).charge(purpose, bytes);
+    let _crowd = Vec::from_iter((0..1_300).map(|_| hold(Purpose::Call, 70_000)));
+    let watching = [500, 2_000].map(|watchers| hold(Purpose::Stream, watchers * 400));
+
+    measure(watching[0].account().budget(), 0, 1_302, 244);
+    evict(&accounts);
+    assert_eq!(watching.each_ref().map(|watchers| closing(watchers.account()).is_some()), [false, true]);
+}
+
 /// Reads one byte from a client that never stops sending.
 async fn read(account: &Account) {
     let reading =

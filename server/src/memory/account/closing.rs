@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use super::{Account, Accounts};
 use crate::allocator;
-use crate::limits::{CONNECTION_BYTES, CONNECTIONS_MIN, ENDED_CALL_BYTES, SMALL_HOLDING_BYTES, STALL_TIME_MAX};
+use crate::limits::{
+    CONNECTION_BYTES, CONNECTIONS_MIN, ENDED_CALL_BYTES, SMALL_HOLDING_BYTES, SPARED_STREAM_BYTES, STALL_TIME_MAX,
+};
 use crate::memory::Purpose;
 
 /// Why the member closes a client connection, and how much memory that connection holds.
@@ -160,12 +162,27 @@ impl Account {
 
     /// Silent clients that hold memory are evicted first, then those that hold most, and last the newest of the rest.
     /// Holdings count as equal if they are smaller than the connection itself, so one ordinary reply does not decide.
+    /// Nor does an ordinary number of watchers.
     fn eviction_rank(&self) -> (bool, usize, usize) {
+        let is_silent = self.may_await_client() && self.all.sweeps.get() > self.active_at_sweep.get() + 1;
+        let spared_bytes = self.held.get()[Purpose::Stream as usize].min(SPARED_STREAM_BYTES);
+        (is_silent, (self.evictable_bytes() - spared_bytes).max(CONNECTION_BYTES as usize), self.number)
+    }
+
+    /// Whether a stalled client could be the reason why the connection holds much. That includes waiting calls: most
+    /// stalled clients of a crowd never get a grant, which would tell them from live ones.
+    #[inline]
+    fn may_await_client(&self) -> bool {
         let [call, transfer, ..] = self.held.get();
-        let bytes = self.evictable_bytes();
-        let awaits_client = call + transfer + self.unread_event_bytes.get() > SMALL_HOLDING_BYTES;
-        let is_silent = self.all.sweeps.get() > self.active_at_sweep.get() + 1;
-        (is_silent && awaits_client, bytes.max(CONNECTION_BYTES as usize), self.number)
+        call + transfer + self.unread_event_bytes.get() > SMALL_HOLDING_BYTES
+    }
+
+    /// Call this before the connection's memory grows. While it held little, its client had nothing to send or read.
+    #[inline]
+    pub(super) fn excuse_silence(&self) {
+        if !self.may_await_client() {
+            self.active_at_sweep.set(self.all.sweeps.get());
+        }
     }
 
     /// The most memory that closing the connection would free. That excludes calls which the member is executing.

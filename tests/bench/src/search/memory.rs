@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
+use kvorum_api::etcdserverpb as pb;
 use kvorum_base::random::Random;
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::process::{Cluster, Program};
@@ -22,7 +24,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use self::control_group::ControlGroup;
-use self::loads::{Keys, Load, pick, unless_full};
+use self::loads::{Keys, Load, pick, unless_full, watch_many_times};
 use crate::histogram::Histogram;
 use crate::load::runtime;
 
@@ -30,6 +32,8 @@ const MIXES_PER_SEED: usize = 5;
 
 /// How often the quiet client calls, and the memory is measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+
+const QUIET_WATCHES: usize = 300;
 
 /// Runs at least `mixes` random combinations of loads against `server`. Fails if the member mishandles one.
 pub fn run(server: &Path, first_seed: u64, mixes: usize) -> Result<(), String> {
@@ -160,15 +164,16 @@ fn print_last_warnings(cluster: &Cluster) {
     }
 }
 
-/// Connects, and then reads and writes a key every [`SAMPLE_INTERVAL`] until `is_over` is set. Returns the p99
-/// latencies of the reads and the writes.
+/// Connects and watches, and then reads and writes a key every [`SAMPLE_INTERVAL`] until `is_over` is set. Returns the
+/// p99 latencies of the reads and the writes.
 async fn call_quietly(
     url: String,
     is_connected: oneshot::Sender<()>,
     is_over: Arc<AtomicBool>,
 ) -> Result<[Duration; 2], Status> {
     let client = Client::new(&url);
-    client.kv().range(key_range("quiet")).await?;
+    let unchanged = pb::WatchCreateRequest { key: "unchanged".into(), ..Default::default() };
+    let mut watches = watch_many_times(client.channel(), unchanged, QUIET_WATCHES).await?;
     is_connected.send(()).ok();
 
     let [mut reads, mut writes] = [Histogram::default(), Histogram::default()];
@@ -181,6 +186,10 @@ async fn call_quietly(
         client.try_put(put("quiet/written", "1")).await.map(drop).or_else(unless_full)?;
         writes.record(began.elapsed());
 
+        // Calls alone would not show a connection that is closed between them.
+        if let Some(ended) = watches.message().now_or_never() {
+            return Err(Status::aborted(format!("the watches have ended: {ended:?}")));
+        }
         if is_over.load(Ordering::Relaxed) {
             return Ok([reads, writes].map(|latencies| latencies.percentile(0.99).expect("a call was recorded")));
         }

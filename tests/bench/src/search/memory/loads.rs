@@ -10,8 +10,8 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_base::random::{Random, mix};
 use kvorum_testkit::client::{key_range, put, watch_all};
 use kvorum_testkit::{Client, http, wait};
-use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Status, Streaming};
 
 /// How long clients that do not read stay connected.
 const STALL_TIME: Duration = Duration::from_secs(3);
@@ -305,17 +305,23 @@ async fn watch_without_reading(url: &str, connections: usize, start_revision: i6
     Ok(())
 }
 
+/// Creates `count` equal watches on one stream, and waits for the reply to each.
+pub async fn watch_many_times(
+    channel: Channel,
+    watch: pb::WatchCreateRequest,
+    count: usize,
+) -> Result<Streaming<pb::WatchResponse>, Status> {
+    let requests = tokio_stream::iter(std::iter::repeat_n(creation(watch), count));
+    let mut responses = pb::watch_client::WatchClient::new(channel).watch(requests).await?.into_inner();
+    for _ in 0..count {
+        responses.message().await?;
+    }
+    Ok(responses)
+}
+
 async fn leak_watches(url: &str, connections: usize) -> Result<(), Status> {
-    let request = creation(pb::WatchCreateRequest { key: vec![b'w'; 2_000].into(), ..Default::default() });
-    let watches = 120_000 / connections;
-    let leak = async |channel| {
-        let requests = tokio_stream::iter(std::iter::repeat_n(request.clone(), watches));
-        let mut responses = pb::watch_client::WatchClient::new(channel).watch(requests).await?.into_inner();
-        for _ in 0..watches {
-            responses.message().await?;
-        }
-        Ok::<_, Status>(responses)
-    };
+    let watch = pb::WatchCreateRequest { key: vec![b'w'; 2_000].into(), ..Default::default() };
+    let leak = |channel| watch_many_times(channel, watch.clone(), 120_000 / connections);
     let leaked = join_all(connect(url, connections, false).into_iter().map(leak)).await;
     tokio::time::sleep(STALL_TIME).await;
 
