@@ -62,7 +62,8 @@ pub const CONNECTION_BYTES: u64 = 48 * 1024;
 /// The memory of an open stream, without its watchers.
 pub const STREAM_BYTES: usize = 8 * 1024;
 
-/// The streams and watchers of a connection that do not count when the member chooses which connections to close.
+/// When the member chooses connections to close for lack of memory, it ignores this much of the memory of each
+/// connection's streams and watchers.
 pub const SPARED_STREAM_BYTES: usize = 256 * 1024;
 
 /// Client connections that are accepted however short memory is.

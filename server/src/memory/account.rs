@@ -194,8 +194,8 @@ pub struct Account {
     calls_peak: Cell<usize>,
     /// How much the client has sent of large requests, and read of replies.
     moved_bytes: Cell<usize>,
-    /// The value of [`Accounts::sweeps`] when the client last sent or read anything, or when the connection began to
-    /// hold much.
+    /// The value of [`Accounts::sweeps`] when the client last sent or read anything, or when its silence was last
+    /// [excused](Self::excuse_silence).
     active_at_sweep: Cell<u64>,
     /// The requests that are not read because they wait for a grant.
     paused_streams: Cell<u32>,

@@ -162,22 +162,23 @@ impl Account {
 
     /// Silent clients that hold memory are evicted first, then those that hold most, and last the newest of the rest.
     /// Holdings count as equal if they are smaller than the connection itself, so one ordinary reply does not decide.
-    /// Nor does an ordinary number of watchers.
+    /// A connection's streams and watchers count only beyond [`SPARED_STREAM_BYTES`].
     fn eviction_rank(&self) -> (bool, usize, usize) {
         let is_silent = self.may_await_client() && self.all.sweeps.get() > self.active_at_sweep.get() + 1;
         let spared_bytes = self.held.get()[Purpose::Stream as usize].min(SPARED_STREAM_BYTES);
         (is_silent, (self.evictable_bytes() - spared_bytes).max(CONNECTION_BYTES as usize), self.number)
     }
 
-    /// Whether a stalled client could be the reason why the connection holds much. That includes waiting calls: most
-    /// stalled clients of a crowd never get a grant, which would tell them from live ones.
+    /// Whether the connection's calls and unread events take so much memory that its client may have stalled. Waiting
+    /// calls count too, because the member cannot see whether their client still reads or sends.
     #[inline]
     fn may_await_client(&self) -> bool {
         let [call, transfer, ..] = self.held.get();
         call + transfer + self.unread_event_bytes.get() > SMALL_HOLDING_BYTES
     }
 
-    /// Call this before the connection's memory grows. While it held little, its client had nothing to send or read.
+    /// Restarts the time for which the client has been silent, if the member is not waiting for that client. Call this
+    /// before the connection's memory grows, so that a wait for a reply does not count as a stall.
     #[inline]
     pub(super) fn excuse_silence(&self) {
         if !self.may_await_client() {

@@ -33,6 +33,7 @@ const MIXES_PER_SEED: usize = 5;
 /// How often the quiet client calls, and the memory is measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How many watches the quiet client keeps open. They take more memory than one client of a flood does.
 const QUIET_WATCHES: usize = 300;
 
 /// Runs at least `mixes` random combinations of loads against `server`. Fails if the member mishandles one.
@@ -186,7 +187,7 @@ async fn call_quietly(
         client.try_put(put("quiet/written", "1")).await.map(drop).or_else(unless_full)?;
         writes.record(began.elapsed());
 
-        // Calls alone would not show a connection that is closed between them.
+        // The client reconnects by itself, so only its watch stream shows that the member closed the connection.
         if let Some(ended) = watches.message().now_or_never() {
             return Err(Status::aborted(format!("the watches have ended: {ended:?}")));
         }

@@ -305,7 +305,7 @@ async fn watch_without_reading(url: &str, connections: usize, start_revision: i6
     Ok(())
 }
 
-/// Creates `count` equal watches on one stream, and waits for the reply to each.
+/// Sends the same create request `count` times on a new Watch stream, and returns the stream after as many responses.
 pub async fn watch_many_times(
     channel: Channel,
     watch: pb::WatchCreateRequest,
