@@ -37,7 +37,6 @@ fn the_files_are_true_of_6107341b_and_before() {
     check_files(&release, &earlier);
 }
 
-/// 0.2.0 fails lines of the earlier files.
 #[test]
 #[ignore = "needs earlier releases"]
 fn the_files_are_true_of_the_last_release() {

@@ -25,6 +25,7 @@ mod release_49e52aa5;
 mod release_6107341b;
 mod release_966bc37;
 mod release_9dac23fd;
+mod release_f00b1c95;
 mod release_f1c0894_client;
 mod release_f1c0894_server;
 
@@ -58,4 +59,9 @@ fn a_program_of_6107341b_works() {
 #[test]
 fn a_program_of_9dac23fd_works() {
     run(async { release_9dac23fd::run(Folder::new().path()).await.expect("the program succeeds") });
+}
+
+#[test]
+fn a_program_of_f00b1c95_works() {
+    run(async { release_f00b1c95::run(Folder::new().path()).await.expect("the program succeeds") });
 }
