@@ -1,5 +1,5 @@
 apiVersion: v2
 name: kvorum
 description: A cluster of Kvorum, the etcd v3 system in Rust
-version: 0.3.0
+version: 0.4.0
 kubeVersion: ">=1.25.0-0"
