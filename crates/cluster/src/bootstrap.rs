@@ -284,7 +284,7 @@ fn check_advertised_urls(
     refuse(format!("failed to resolve {written} to match --initial-cluster={cluster} ({reason})"))
 }
 
-/// Requests the member list from one URL after the other, and takes the first answer.
+/// Requests the member list from one URL after the other, and takes the first list that has members.
 async fn fetch_members(name: &str, urls: &[String], peers: &impl Peers) -> Result<PeerMembers, BootstrapError> {
     let unconfirmed = |reason: &str, remedy: String| BootstrapError::UnconfirmedMembers {
         reason: format!("cannot fetch cluster info from peer urls: {reason}"),
@@ -292,12 +292,11 @@ async fn fetch_members(name: &str, urls: &[String], peers: &impl Peers) -> Resul
     };
 
     let mut failures = Vec::new();
+    let mut without_list = None;
     for url in urls {
         match peers.members_of(url, JOIN_TIMEOUT).await {
-            Ok(answer) if answer.members.is_empty() => {
-                let reason = "failed to get raft cluster member(s) from the given URLs";
-                return Err(unconfirmed(reason, remedies::for_empty_list(url)));
-            }
+            // That peer is joining too, and has no data yet.
+            Ok(answer) if answer.members.is_empty() => without_list = Some(url),
             Ok(answer) => return Ok(answer),
             Err(error) => {
                 tracing::warn!(
@@ -309,6 +308,11 @@ async fn fetch_members(name: &str, urls: &[String], peers: &impl Peers) -> Resul
                 failures.push((url.as_str(), error.to_string()));
             }
         }
+    }
+
+    if let Some(url) = without_list {
+        let reason = "failed to get raft cluster member(s) from the given URLs";
+        return Err(unconfirmed(reason, remedies::for_empty_list(url)));
     }
     let reason = "could not retrieve cluster information from the given URLs";
     Err(unconfirmed(reason, remedies::for_silence(name, &failures)))

@@ -158,6 +158,18 @@ fn advertised_urls_may_use_another_name_of_the_host() {
 const JOIN: &str = "--name m1 --initial-advertise-peer-urls http://127.0.0.1:24512 --initial-cluster-state existing \
                     --initial-cluster m0=http://127.0.0.1:24511,m1=http://127.0.0.1:24512";
 
+#[test]
+fn a_joining_member_passes_over_a_peer_that_is_joining_too() {
+    let mut peers = cluster(24512);
+    let listed = peers.members.get_mut(&local(24511)).expect("it answers");
+    listed.members.push(member(MemberId(7), "", 24510, false));
+    let without_list = PeerMembers { members: Vec::new(), ..listed.clone() };
+    peers.members.insert(local(24510), without_list);
+
+    let plan = outcome(&format!("{JOIN},m2={}", local(24510)), &peers);
+    assert!(matches!(plan, Ok(BootstrapPlan::Join { .. })), "{plan:?}");
+}
+
 /// A cluster of one member that has added a learner with a URL of this port.
 fn cluster(port: u16) -> Answers {
     let members = vec![
