@@ -17,7 +17,7 @@ use crate::PeerMembers;
 use crate::reconfiguration::majority;
 use crate::successor::successor_id;
 use crate::survey::{Standing, Survey};
-use crate::verdict::Answer;
+use crate::verdict::{Answer, rejection_of};
 
 /// What is left of each member, as one survivor sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +47,8 @@ pub enum Fate {
     Running,
     /// Its port is open, but it has not said what it has.
     Starting,
+    /// It runs, but requests to it fail, usually over a certificate.
+    Rejecting,
     EmptyDisk,
     UnusableFiles,
     /// It runs on the data of another cluster, or of another restore.
@@ -70,6 +72,17 @@ pub enum Veto {
     NewerSurvivor(String),
     #[error("{0} is starting or frozen, and may have newer data. Try again when it answers, or stop it")]
     UnknownSurvivor(String),
+    #[error(
+        "{member} runs, and may have newer data or a quorum, but this member cannot ask it: {reason}. Correct that, \
+         and the cluster may work again. To give that member's data up, stop it first"
+    )]
+    RejectingSurvivor { member: String, reason: String },
+    #[error(
+        "{0} runs etcd or a release before 0.2, which does not say how new its data are. Compare the members' raft \
+         terms and indexes with `kvorumctl endpoint status`. If that member is ahead, start it with \
+         --force-new-cluster instead. Otherwise stop it first"
+    )]
+    UncomparableSurvivor(String),
     #[error("the log of this member has changed since you were asked. Run the command again")]
     LogHasChanged,
     #[error("this member runs with --force-new-cluster. Remove that flag, restart the member, and try again")]
@@ -99,13 +112,15 @@ impl Fate {
             return if is_other { Self::OtherData } else { fate };
         }
 
-        let mut answers = member.peer_urls.iter().filter_map(|url| lists.get(url));
-        match answers.find(|answer| **answer != Answer::Silent).unwrap_or(&Answer::Silent) {
-            Answer::Cluster(list) if list.cluster_id != cluster.cluster_id => Self::OtherData,
-            Answer::Cluster(_) | Answer::Starting => Self::Starting,
-            Answer::Empty | Answer::Joining => Self::EmptyDisk,
-            Answer::Repairing => Self::UnusableFiles,
-            Answer::Silent => Self::Silent,
+        // Among the answers at several URLs, a failure says less than any other sign of life.
+        let answers = member.peer_urls.iter().filter_map(|url| lists.get(url));
+        match answers.min_by_key(|answer| (**answer == Answer::Silent, matches!(answer, Answer::Rejected(_)))) {
+            None | Some(Answer::Silent) => Self::Silent,
+            Some(Answer::Rejected(_)) => Self::Rejecting,
+            Some(Answer::Cluster(list)) if list.cluster_id != cluster.cluster_id => Self::OtherData,
+            Some(Answer::Cluster(_) | Answer::Starting) => Self::Starting,
+            Some(Answer::Empty | Answer::Joining) => Self::EmptyDisk,
+            Some(Answer::Repairing) => Self::UnusableFiles,
         }
     }
 }
@@ -125,7 +140,13 @@ impl Census {
         census.rows.sort_by(|one, other| one.member.cmp(&other.member));
 
         let has_quorum = survey.current_list(cluster.cluster_id).is_some();
-        census.veto = if has_quorum { Some(Veto::Quorum) } else { census.find_veto() };
+        let is_unheard_peer =
+            |member: &&Member| member.id != own.member_id && survey.witness(cluster.cluster_id, member).is_none();
+        let rejection = cluster.members.iter().filter(is_unheard_peer).find_map(|member| {
+            let reason = rejection_of(member, lists)?.to_owned();
+            Some(Veto::RejectingSurvivor { member: member.to_string(), reason })
+        });
+        census.veto = if has_quorum { Some(Veto::Quorum) } else { census.find_veto(rejection) };
         census
     }
 
@@ -134,7 +155,8 @@ impl Census {
         self.rows.iter().find(|row| row.is_own)?.fate.usable_log()
     }
 
-    fn find_veto(&self) -> Option<Veto> {
+    /// `rejection` is the veto of a member that runs but cannot be asked.
+    fn find_veto(&self, rejection: Option<Veto>) -> Option<Veto> {
         let voters = self.rows.iter().filter(|row| row.is_voter);
         let voting = voters.clone().filter(|row| matches!(row.fate, Fate::Sound(_) | Fate::Damaged(_) | Fate::Running));
         if voting.count() >= majority(voters.count()) {
@@ -143,8 +165,12 @@ impl Census {
         if self.own_log().is_none() {
             return Some(Veto::NoData);
         }
-        if let Some(starting) = self.rows.iter().find(|row| row.fate == Fate::Starting) {
-            return Some(Veto::UnknownSurvivor(starting.member.clone()));
+
+        // A member that runs may have newer data unless it has said otherwise.
+        let with = |fate: Fate| self.rows.iter().find(|row| row.fate == fate).map(|row| row.member.clone());
+        let unknown = rejection.or_else(|| with(Fate::Starting).map(Veto::UnknownSurvivor));
+        if let Some(veto) = unknown.or_else(|| with(Fate::Running).map(Veto::UncomparableSurvivor)) {
+            return Some(veto);
         }
 
         let rank = |row: &&CensusRow| (row.fate.usable_log().map(|last| (last.term, last.index)), row.is_own);

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::PeerMembers;
 use crate::reconfiguration::majority;
 use crate::survey::{Report, Resumption, Standing, Survey, Ticket};
-use crate::verdict::{LATE_CALLS_TIME, PeerPort};
+use crate::verdict::{Answer, LATE_CALLS_TIME, PeerPort, rejection_of};
 
 /// What a member keeps on disk from the moment when it finds that its disk is an older copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +52,8 @@ pub enum Obstacle {
     Callers,
     #[error("{0} does not answer, and may have the newest data. Start it. If it is gone for good, {RECOVER}")]
     Silent(Member),
+    #[error("{0} runs, and may have the newest data, but this member cannot ask it: {1}. Correct that, or stop it")]
+    Rejecting(Member, String),
     #[error("{0} runs etcd or an earlier release, and so does not tell how new its data are. To continue, {FORCE}")]
     Unknown(Member),
     #[error("the data of {0} come from another restore. Restore all members from the same snapshot")]
@@ -77,8 +79,14 @@ const RECOVER: &str = "run `kvorumutl recover` at a surviving member";
 const FORCE: &str = "start the member with the newest data with --force-new-cluster, and add the others again";
 
 /// Decides for the member that has the standing `own`, and whose stored member list is `cluster`. `port` must have been
-/// read after the survey.
-pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &PeerPort) -> Step {
+/// read after the survey. `lists` tell the members that are silent from those that reject requests.
+pub fn next_step(
+    own: &Standing,
+    cluster: &PeerMembers,
+    survey: &Survey,
+    port: &PeerPort,
+    lists: &BTreeMap<String, Answer>,
+) -> Step {
     // Only a learner can have contradicted the only voter, and so has newer data. A log that has seen no election is
     // no older copy: the member has founded its cluster again on an empty disk.
     if cluster.voters().count() < 2 || own.last.term <= BOOTSTRAP_TERM {
@@ -90,6 +98,12 @@ pub fn next_step(own: &Standing, cluster: &PeerMembers, survey: &Survey, port: &
     let mut resumptions = witnesses.clone().filter_map(|witness| witness.standing.as_ref()?.resumption.as_ref());
     let invitation = resumptions.find(|made| own.ticket.is_some_and(|own| made.tickets.contains(&own)));
     let Some(list) = survey.current_list(cluster.cluster_id) else {
+        // A silent learner is given up, but not one that runs.
+        let rejecting =
+            |member: &Member| Some(Obstacle::Rejecting(member.clone(), rejection_of(member, lists)?.to_owned()));
+        if let Some(obstacle) = cluster.members.iter().find_map(rejecting) {
+            return Step::Wait(obstacle);
+        }
         return resume(own, cluster, survey, port, invitation.is_some()).map_or_else(Step::Wait, Step::Resume);
     };
 

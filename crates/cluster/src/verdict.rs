@@ -26,7 +26,7 @@ use crate::reconfiguration::majority;
 use crate::start_mark::StartMark;
 use crate::{PeerMembers, successor};
 pub use evidence::{
-    Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Running,
+    Answer, Archived, Caller, Data, Disk, Evidence, Exposure, Flags, Founding, Intent, PeerPort, Running, rejection_of,
 };
 pub use explanation::REMOVED;
 pub use witnesses::Publication;
@@ -75,6 +75,8 @@ pub enum Pending {
     /// These voters are silent, or are not known to have caught up. This member may have run before, and acknowledged
     /// writes that too few of the others have. The caller must take a [survey](Evidence::record_survey) of all voters.
     Witnesses(Vec<Member>),
+    /// A peer runs, and may have the cluster's data, but requests fail for this reason.
+    Rejection(String),
     /// The caller must propose this publication, and ask again.
     Publication(Publication),
     /// The cluster exists, as the flags or an earlier answer say, but none of its members answers.
@@ -209,6 +211,14 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         return Verdict::StayOut(Objection::CalledByCluster(caller.clone()));
     }
 
+    // Without these flags, a majority founds its cluster beside a founder with a wrong certificate, as in etcd.
+    if evidence.flags.repairs_itself || founding.waits_for_all {
+        let of_founder = founding.others.iter().find_map(|other| rejection_of(other, &evidence.answers));
+        if let Some(reason) = of_founder.or(evidence.peer_port.rejection.as_deref()) {
+            return Verdict::Wait(Pending::Rejection(reason.to_owned()));
+        }
+    }
+
     let awaited: Vec<Member> =
         founding.others.iter().filter(|other| is_awaited(evidence, founding, other)).cloned().collect();
     if !awaited.is_empty() {
@@ -294,7 +304,7 @@ fn is_awaited(evidence: &Evidence, founding: &Founding, other: &Member) -> bool 
         Answer::Empty | Answer::Joining => true,
         // The other founder has just founded this cluster, which has not served yet.
         Answer::Cluster(cluster) => cluster.cluster_id == founding.cluster_id && !cluster.members.is_empty(),
-        Answer::Silent | Answer::Starting | Answer::Repairing => false,
+        Answer::Silent | Answer::Rejected(_) | Answer::Starting | Answer::Repairing => false,
     };
     !answers.clone().any(was_empty) && (founding.waits_for_all || answers.any(|answer| *answer == Answer::Starting))
 }

@@ -29,6 +29,8 @@ pub(crate) struct Callers {
     pub new_stranger: Notify,
     /// The peer URLs that each known member has claimed in its last posted message, with the time of that message.
     claimed_urls: Mutex<BTreeMap<MemberId, (String, Instant)>>,
+    /// Why and when a caller's TLS handshake has last failed over a certificate.
+    rejection: Mutex<Option<(String, Instant)>>,
 }
 
 impl Callers {
@@ -54,6 +56,11 @@ impl Callers {
         }
     }
 
+    /// Records a caller that could not say who it is, because one side rejected the other's certificate.
+    pub fn record_rejection(&self, reason: String) {
+        *self.rejection.lock() = Some((reason, Instant::now()));
+    }
+
     /// Records a posted message of a member that is in the local member list.
     pub fn record_post(&self, member_id: MemberId, headers: &HeaderMap) {
         let mut claimed = self.claimed_urls.lock();
@@ -71,10 +78,12 @@ impl Callers {
     pub fn evidence(&self, listened: Duration) -> PeerPort {
         let mut strangers = self.strangers.lock();
         strangers.retain(|_, (_, at)| at.elapsed() < CALLER_TIME_MAX);
+        let rejection = self.rejection.lock().clone().filter(|(_, at)| at.elapsed() < CALLER_TIME_MAX);
         PeerPort {
             listened,
             is_reached: self.is_reached.load(Ordering::Relaxed),
             strangers: strangers.values().map(|(caller, _)| caller.clone()).collect(),
+            rejection: rejection.map(|(reason, _)| reason),
             report: None,
         }
     }

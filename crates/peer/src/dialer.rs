@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::body::Body;
 use kvorum_base::urls::{Scheme, Url};
-use kvorum_net::failure::of_handshake;
+use kvorum_net::failure::{FailureKind, classified, of_handshake};
 use kvorum_net::listener::{connect_local, set_peer_options};
 use kvorum_net::lookup::{connect_from, without_zone};
 use kvorum_net::stream::Stream;
@@ -91,12 +91,22 @@ impl Dialer {
         let connecting = tokio::time::timeout(dial_timeout, open_socket(url, self.local_address));
         let socket = connecting.await.map_err(|_| timed_out("dial"))??;
         set_peer_options(&socket, write_timeout)?;
-        let is_secure = matches!(url.scheme(), Scheme::Https | Scheme::Unixs);
         let host = if url.host().is_empty() { "localhost" } else { without_zone(url.host()) };
-        let stream =
-            if is_secure { self.tls.connect(socket, host).await.map_err(of_handshake)? } else { Stream::Plain(socket) };
+        let stream = match uses_tls(url) {
+            true => self.tls.connect(socket, host).await.map_err(classify_handshake)?,
+            false => Stream::Plain(socket),
+        };
         Ok(Timed::new(stream, write_timeout))
     }
+}
+
+pub(super) fn uses_tls(url: &Url) -> bool {
+    matches!(url.scheme(), Scheme::Https | Scheme::Unixs)
+}
+
+/// Unlike a timeout of the dial, a timeout of the handshake shows an open port.
+fn classify_handshake(error: io::Error) -> io::Error {
+    if error.kind() == io::ErrorKind::TimedOut { classified(FailureKind::Silent, &error) } else { of_handshake(error) }
 }
 
 async fn open_socket(url: &Url, local_address: Option<IpAddr>) -> io::Result<TcpStream> {

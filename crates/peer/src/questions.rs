@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -22,13 +23,13 @@ use kvorum_api::etcdserverpb::{
 };
 use kvorum_api::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use kvorum_api::{HistoryName, LeaseId, MemberId, RenewalOutcome};
-use kvorum_net::failure::{ConnectionFailure, FailureKind};
+use kvorum_net::failure::{ConnectionFailure, FailureKind, kind_of};
 use prost::Message as _;
 
 use super::answers::{self, HashKvJson, LeaseNumbers};
 use super::contract::HashKvQuestion;
 use super::contract::{HASH_COMPACTED, HASH_FUTURE, LeaseRefusal};
-use super::dialer::Dialer;
+use super::dialer::{Dialer, uses_tls};
 use super::http_client::{collect, request};
 use super::identity::{
     self, CLUSTER_EXISTS, CLUSTER_ID, CLUSTER_ID_MISMATCH, EMPTY_DISK, FIRST_ELECTION, HISTORY, LOG_HOLDERS, RAFT_TO,
@@ -42,14 +43,21 @@ use kvorum_cluster::verdict::Answer;
 use kvorum_cluster::versions::Versions;
 use kvorum_cluster::{DOWNGRADE_ENABLED_PATH, MEMBERS_PATH, PeerMembers, Peers, VERSION_PATH};
 
+/// What a proxy answers if it cannot reach the member behind it.
+const NO_BACKEND: [StatusCode; 3] =
+    [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT];
+
 /// A member did not answer a request, or its response is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unanswered {
     #[error("context deadline exceeded")]
     Timeout,
-    /// The connection failed.
+    /// Nothing accepted the connection, or it ended before a byte came back.
     #[error("{0}")]
     Unreachable(String),
+    /// A process answered, but the exchange failed, for example because one side rejects the other's certificate.
+    #[error("{0}")]
+    Rejected(String),
     /// The response could not be parsed.
     #[error("{0}")]
     Unclear(String),
@@ -93,6 +101,8 @@ pub async fn ask_for_evidence(
     join_all(urls.into_iter().map(answer_at)).await.into_iter().collect()
 }
 
+/// Only silence is silence. A caller may give up the data of a silent member, so every sign of a running process
+/// yields another answer.
 async fn evidence_at(dialer: &Dialer, url: &str, deadline: Duration) -> Answer {
     let Ok(url) = Url::parse(url) else { return Answer::Silent };
     let request = PeerRequest { connect_time_max: dialer.connect_time_max(), ..PeerRequest::get(MEMBERS_PATH) };
@@ -101,11 +111,16 @@ async fn evidence_at(dialer: &Dialer, url: &str, deadline: Duration) -> Answer {
             (true, false) => Answer::Empty,
             (true, true) => Answer::Joining,
             (false, true) => Answer::Repairing,
-            (false, false) => answer.members().map_or(Answer::Silent, Answer::Cluster),
+            (false, false) if NO_BACKEND.contains(&answer.status) => Answer::Silent,
+            (false, false) => answer.members().map_or_else(
+                |_| Answer::Rejected(format!("{url}{MEMBERS_PATH}: status {}, and no member list", answer.status)),
+                Answer::Cluster,
+            ),
         },
         // The kernel accepts connections even while the process that owns the port is too busy to answer.
         Err(Unanswered::Timeout) => Answer::Starting,
-        Err(_) => Answer::Silent,
+        Err(Unanswered::Unreachable(_)) => Answer::Silent,
+        Err(Unanswered::Rejected(reason) | Unanswered::Unclear(reason)) => Answer::Rejected(reason),
     }
 }
 
@@ -286,7 +301,9 @@ pub async fn diagnostics<A: prost::Message + Default>(
     let mut peer_request = PeerRequest { method: Method::POST, body, ..PeerRequest::get(&path) };
     peer_request.headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));
 
-    let Ok(answer) = tokio::time::timeout(deadline, exchange(dialer, url, &peer_request, deadline)).await else {
+    let has_heard = AtomicBool::new(false);
+    let exchanged = tokio::time::timeout(deadline, exchange(dialer, url, &peer_request, deadline, &has_heard));
+    let Ok(answer) = exchanged.await else {
         return Err(ConnectionFailure::new(FailureKind::TimedOut, format!("no answer in {} s", deadline.as_secs())));
     };
     let answer = answer.map_err(|error| ConnectionFailure::from(&error))?;
@@ -403,31 +420,49 @@ pub(crate) async fn send_request(
     peer_request: PeerRequest<'_>,
     deadline: Duration,
 ) -> Result<PeerResponse, Unanswered> {
-    match tokio::time::timeout(deadline, exchange(dialer, url, &peer_request, deadline)).await {
-        Err(_) => Err(Unanswered::Timeout),
-        Ok(Err(error)) => Err(Unanswered::Unreachable(format!("{url}{}: {error}", peer_request.path))),
-        Ok(Ok(response)) => Ok(response),
-    }
+    let has_heard = AtomicBool::new(false);
+    let exchanged = tokio::time::timeout(deadline, exchange(dialer, url, &peer_request, deadline, &has_heard)).await;
+    exchanged.map_err(|_| Unanswered::Timeout)?.map_err(|error| {
+        let reason = format!("{url}{}: {error}", peer_request.path);
+        match kind_of(&error) {
+            FailureKind::Silent => Unanswered::Timeout,
+            FailureKind::Protocol => Unanswered::Rejected(reason),
+            // A handshake also fails at a proxy without a backend, which accepts the connection and closes it.
+            FailureKind::Tls if !is_closed_by_peer(&error) => Unanswered::Rejected(reason),
+            _ if has_heard.into_inner() => Unanswered::Rejected(reason),
+            _ => Unanswered::Unreachable(reason),
+        }
+    })
 }
 
 /// Sends a request over an idle connection if one is available. Falls back to a new connection if the idle connection
 /// turns out to be closed or stalled.
+///
+/// Sets `has_heard` once the peer has completed a TLS handshake, or has begun its response. A member that rejects the
+/// names in a certificate shows nothing else: it closes the connection after the handshake, without an alert.
 async fn exchange(
     dialer: &Dialer,
     url: &Url,
     peer_request: &PeerRequest<'_>,
     deadline: Duration,
+    has_heard: &AtomicBool,
 ) -> io::Result<PeerResponse> {
     let request = peer_request.request(url)?;
     let over_new = async {
         let began = Instant::now();
         let mut connection = dialer.dial(url, deadline.min(peer_request.connect_time_max), deadline).await?;
+        has_heard.store(uses_tls(url), Ordering::Relaxed);
         let response = connection.send(request.clone()).await?;
         io::Result::Ok(Responded { connection, response, took: began.elapsed() })
     };
 
+    let finish = async |responded: Responded| {
+        has_heard.store(true, Ordering::Relaxed);
+        responded.finish(dialer, url, deadline).await
+    };
+
     let idle = if peer_request.repeatable { dialer.idle_connections.take(url) } else { None };
-    let Some((mut connection, last_took)) = idle else { return over_new.await?.finish(dialer, url, deadline).await };
+    let Some((mut connection, last_took)) = idle else { return finish(over_new.await?).await };
     let mut over_idle = Box::pin(async {
         let began = Instant::now();
         let response = dialer.idle_connections.close_unless_answered(url, connection.send(request.clone())).await?;
@@ -441,7 +476,7 @@ async fn exchange(
         // Race a new connection against the first attempt, which continues because the peer may only be slow.
         Err(_) => select_ok([over_idle.left_future(), pin!(over_new).right_future()]).await?.0,
     };
-    responded.finish(dialer, url, deadline).await
+    finish(responded).await
 }
 
 /// A response whose headers have arrived, with its connection and the time that the headers took.

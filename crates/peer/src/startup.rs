@@ -108,7 +108,12 @@ impl StartupPort {
     }
 
     async fn answer(&self, stream: TcpStream, tls: Option<&IncomingTls>) {
-        let Some(stream) = timed::accepted(stream, tls, CONNECTION_TIME_MAX).await else { return };
+        let Some(stream) = timed::accepted(stream, tls, CONNECTION_TIME_MAX).await else {
+            if let Some(reason) = tls.and_then(IncomingTls::take_certificate_failure) {
+                self.callers.record_rejection(reason);
+            }
+            return;
+        };
         let service = service_fn(|request| async move {
             let mut reply = self.respond(&request);
             reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

@@ -30,7 +30,8 @@ pub async fn ask(dialer: &Dialer, urls: &BTreeSet<String>) -> Survey {
     let read_at = async |url| questions::ask(dialer, url, PeerRequest::get(DOWNGRADE_ENABLED_PATH)).await?.boolean();
     let reads = join_all(urls.iter().map(|(_, url)| read_at(url))).await;
 
-    let reached = urls.iter().zip(reads).filter(|(_, read)| !matches!(read, Err(Unanswered::Unreachable(_))));
+    let has_failed = |read: &_| matches!(read, Err(Unanswered::Unreachable(_) | Unanswered::Rejected(_)));
+    let reached = urls.iter().zip(reads).filter(|(_, read)| !has_failed(read));
     let answers = reached.map(|((text, url), read)| async move {
         Some(((*text).clone(), witness_at(dialer, url, read.is_ok()).await?))
     });

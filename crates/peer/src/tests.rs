@@ -7,6 +7,7 @@ mod idle_connections;
 mod pages;
 mod redirects;
 mod refusals;
+mod silence;
 mod snapshots;
 mod world;
 

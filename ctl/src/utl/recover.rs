@@ -34,7 +34,7 @@ pub(super) const COMMAND: Command = Command {
     about: "Continue a cluster from one survivor, after most members have lost their data",
     long: "Continue a cluster from one survivor, after most members have lost their data for good. Run this on the\n\
            survivor's machine or in its pod, while the member runs. The command shows what is left of each member,\n\
-           and asks for confirmation. It refuses if a quorum exists, or if another survivor has newer data.\n\n\
+           and asks for confirmation. It refuses if a quorum exists, or if a running member may have newer data.\n\n\
            The member keeps a copy of its files, and becomes the only voter. The other members return when they start\n\
            with an empty data directory, or with --auto-repair. No setting has to change.",
     flags: &[DATA_DIRECTORY, YES, NO_COPY],
@@ -160,6 +160,7 @@ fn cells(row: &CensusRow) -> Vec<String> {
         Fate::Damaged(last) => ("has a damaged database", Some(last)),
         Fate::Running => ("runs, and may have newer data", None),
         Fate::Starting => ("is starting or frozen", None),
+        Fate::Rejecting => ("runs, but requests to it fail", None),
         Fate::EmptyDisk => ("has an empty disk", None),
         Fate::UnusableFiles => ("cannot use its files", None),
         Fate::OtherData => ("has data of another cluster or restore", None),

@@ -29,6 +29,7 @@ fn veto(fates: &[Fate], is_current: bool) -> Option<Veto> {
         let url = member.peer_urls[0].clone();
         let answer = match fate {
             Silent => Answer::Silent,
+            Rejecting => Answer::Rejected("bad certificate".to_owned()),
             Starting => Answer::Cluster(cluster.clone()),
             EmptyDisk => Answer::Joining,
             UnusableFiles => Answer::Repairing,
@@ -51,6 +52,7 @@ fn veto(fates: &[Fate], is_current: bool) -> Option<Veto> {
 #[test]
 fn only_the_newest_survivor_of_a_lost_majority_may_continue() {
     let m2 = || member(2).to_string();
+    let rejecting = Veto::RejectingSurvivor { member: m2(), reason: "bad certificate".to_owned() };
     for (fates, expected) in [
         (&[Sound(OLD), Silent, EmptyDisk][..], None),
         (&[Sound(OLD), UnusableFiles, OtherData], None),
@@ -63,6 +65,9 @@ fn only_the_newest_survivor_of_a_lost_majority_may_continue() {
         (&[Sound(NEW), Damaged(OLD), Silent], Some(Veto::Quorum)),
         (&[Damaged(NEW), Silent, Silent], Some(Veto::NoData)),
         (&[Sound(NEW), Starting, Silent], Some(Veto::UnknownSurvivor(m2()))),
+        (&[Sound(NEW), Rejecting, Rejecting], Some(rejecting.clone())),
+        (&[Sound(NEW), Rejecting, Silent, Silent, Silent], Some(rejecting)),
+        (&[Sound(NEW), Running, Silent, Silent, Silent], Some(Veto::UncomparableSurvivor(m2()))),
         (&[Sound(OLD), Sound(NEW), Silent, Silent], Some(Veto::NewerSurvivor(m2()))),
         (&[Sound(OLD), OlderCopy(NEW), Silent], Some(Veto::NewerSurvivor(m2()))),
     ] {

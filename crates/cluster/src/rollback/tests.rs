@@ -41,7 +41,7 @@ fn step_with(port: &PeerPort, change: impl FnOnce(&mut Witness, &mut Witness)) -
     let (mut second, mut third) = (witness(standing(2, 2, 40, true)), witness(standing(3, 3, 30, false)));
     change(&mut second, &mut third);
     let survey = Survey([("http://m2:2380".to_owned(), second), ("http://m3:2380".to_owned(), third)].into());
-    next_step(&standing(1, 2, 10, true), &cluster(), &survey, port)
+    next_step(&standing(1, 2, 10, true), &cluster(), &survey, port, &BTreeMap::new())
 }
 
 fn report(sender: u64, confirmed: u64) -> Report {
@@ -239,7 +239,13 @@ fn the_note_of_release_0_2_keeps_its_format() {
 fn the_only_voter_and_a_log_without_an_election_cannot_resume() {
     let alone = PeerMembers { members: vec![member(1)], ..cluster() };
     for (term, cluster) in [(2, alone), (BOOTSTRAP_TERM.0, cluster())] {
-        let step = next_step(&standing(1, term, 10, true), &cluster, &Survey::default(), &PeerPort::default());
+        let step = next_step(
+            &standing(1, term, 10, true),
+            &cluster,
+            &Survey::default(),
+            &PeerPort::default(),
+            &BTreeMap::new(),
+        );
         assert_eq!(step, Step::Replace);
     }
 }
@@ -268,6 +274,6 @@ fn the_voters_do_not_resume_beside_a_learner_with_newer_data() {
         (url, Witness { cluster: cluster.clone(), is_current: false, standing: Some(standing) })
     });
     let port = PeerPort { listened: LATE_CALLS_TIME, ..PeerPort::default() };
-    let step = next_step(&standing(1, 2, 10, true), &cluster, &Survey(answers.into()), &port);
+    let step = next_step(&standing(1, 2, 10, true), &cluster, &Survey(answers.into()), &port, &BTreeMap::new());
     assert_eq!(step, Step::Wait(Obstacle::NewerLearner(cluster.members[2].clone())));
 }

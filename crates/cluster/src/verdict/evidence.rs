@@ -51,8 +51,8 @@ impl Evidence {
         }
     }
 
-    /// Records what answered at a peer URL. If the URL has given a member list before, a later `Silent` or `Starting`
-    /// does not replace that list.
+    /// Records what answered at a peer URL. If the URL has given a member list before, only a later answer that
+    /// describes the peer's disk replaces that list.
     pub fn record(&mut self, url: String, answer: Answer) {
         self.survey = Survey::default();
         self.has_met_cluster |= self.shows_own_cluster(&url, &answer);
@@ -250,7 +250,7 @@ impl Data {
         PeerMembers { cluster_id: self.cluster_id, members, ..PeerMembers::default() }
     }
 
-    pub(super) fn other_voters(&self) -> impl Iterator<Item = &Member> {
+    pub fn other_voters(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| member.id != self.member_id && !member.is_learner)
     }
 
@@ -269,7 +269,12 @@ impl Data {
 /// What answers at a peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
+    /// Nothing shows a process: the port is closed or unreachable, the connection ends without a byte, or a proxy says
+    /// that it has no backend.
     Silent,
+    /// A process runs, and may have any data, but the request failed for this reason. Usually, one side rejects the
+    /// other's certificate.
+    Rejected(String),
     /// A process has opened the port, but does not answer yet. It may be reading a large database.
     Starting,
     /// A member that is starting with an empty disk.
@@ -292,8 +297,21 @@ impl Answer {
 
     /// Whether the peer has sent a member list, or said that its disk is empty.
     pub(super) fn describes_disk(&self) -> bool {
-        !matches!(self, Self::Silent | Self::Starting | Self::Repairing)
+        !matches!(self, Self::Silent | Self::Rejected(_) | Self::Starting | Self::Repairing)
     }
+}
+
+/// Why the request to `member` failed, if `answers` show that it runs, and show nothing else about it.
+pub fn rejection_of<'a>(member: &Member, answers: &'a BTreeMap<String, Answer>) -> Option<&'a str> {
+    let mut reason = None;
+    for answer in member.peer_urls.iter().filter_map(|url| answers.get(url)) {
+        match answer {
+            Answer::Rejected(text) => reason = Some(text.as_str()),
+            Answer::Silent | Answer::Starting => {}
+            Answer::Empty | Answer::Joining | Answer::Repairing | Answer::Cluster(_) => return None,
+        }
+    }
+    reason
 }
 
 /// Who has connected to this member's peer port.
@@ -305,6 +323,8 @@ pub struct PeerPort {
     pub is_reached: bool,
     /// The members, of any cluster, that have connected recently and that are not in this member's member list.
     pub strangers: Vec<Caller>,
+    /// Why a recent caller could not say who it is: one side rejected the other's certificate.
+    pub rejection: Option<String>,
     /// The report in a heartbeat that has just arrived. Only a member whose disk is an older copy records it.
     pub report: Option<Report>,
 }

@@ -55,6 +55,11 @@ impl Subject<'_> {
                 self.data_dir,
                 awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             ),
+            Pending::Rejection(reason) => format!(
+                "data directory {} is empty, and this member founds no cluster while it cannot ask a running peer, \
+                 which may have the cluster's data. Correct the peer certificates, or stop that peer: {reason}",
+                self.data_dir
+            ),
             Pending::Publication(publication) => format!(
                 "data directory {} is empty, and before this member starts with it, the cluster must record its \
                  client URLs, which it has sent to {}. Check that the cluster takes writes",

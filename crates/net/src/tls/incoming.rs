@@ -46,6 +46,7 @@ pub struct IncomingTls {
     checks: Checks,
     revocations: Option<Arc<Revocations>>,
     refused: Arc<super::verify::LastRefused>,
+    certificate_failure: parking_lot::Mutex<Option<String>>,
     certificate: Arc<OwnCertificate>,
     /// Holds the authorities.
     config: LastGood<ServerConfig>,
@@ -79,6 +80,7 @@ impl IncomingTls {
             checks,
             revocations,
             refused: Arc::default(),
+            certificate_failure: parking_lot::Mutex::default(),
             config: LastGood::new(),
             rejection_log_limits: RepeatLimits::per_minute(1),
         };
@@ -153,6 +155,12 @@ impl IncomingTls {
         }
     }
 
+    /// Takes the description of the last handshake in which one side rejected the other's certificate. Probes that
+    /// bring no certificate, or speak no TLS, do not count.
+    pub fn take_certificate_failure(&self) -> Option<String> {
+        self.certificate_failure.lock().take()
+    }
+
     async fn handshake(
         &self,
         socket: TcpStream,
@@ -204,7 +212,13 @@ impl IncomingTls {
             let cause = rejection.error.get_ref().and_then(|cause| cause.downcast_ref());
             let refused = self.refused.lock().take_if(|_| matches!(cause, Some(TlsError::InvalidCertificate(_))));
             let with = refused.map_or(String::new(), |certificate| format!(", with {certificate}"));
-            self.lifetimes.record_failure(format!("from {host}{with}: {error}"));
+            let reason = format!("from {host}{with}: {error}");
+            let is_about_certificate = rejection.certificate.is_some()
+                || matches!(cause, Some(TlsError::InvalidCertificate(_) | TlsError::AlertReceived(_)));
+            if is_about_certificate {
+                *self.certificate_failure.lock() = Some(reason.clone());
+            }
+            self.lifetimes.record_failure(reason);
         }
         // Quoted names, which the client chooses, and the time must not make a repeated rejection a new one.
         let cause = error.split('"').next().and_then(|text| text.split("current time").next()).unwrap_or_default();

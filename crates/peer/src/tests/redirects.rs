@@ -129,7 +129,7 @@ async fn an_endless_redirect_ends_at_the_deadline() {
     let asked = tokio::time::timeout(DEADLINE, members_of(&dialer, &url, Duration::from_millis(50)));
     // Either the timeout of the whole request or that of the next piece may fire first.
     let unanswered = asked.await.expect("the request ends in time").expect_err("the body never ends");
-    assert!(matches!(unanswered, Unanswered::Timeout | Unanswered::Unreachable(_)), "{unanswered:?}");
+    assert!(matches!(unanswered, Unanswered::Timeout | Unanswered::Rejected(_)), "{unanswered:?}");
     target.assert_unvisited();
 }
 

@@ -9,13 +9,16 @@
 //!
 //! The flag looks like a leftover if the cluster was forced or restored before, or if another voter is starting with it
 //! too. Without such a sign, the member can leave a cluster on purpose, as in etcd.
+//!
+//! Voters that run but reject this member's requests reveal none of this. The member waits while they could be part of
+//! a quorum.
 
 use kvorum_api::MemberId;
 use kvorum_base::clock::MemberTime;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::reconfiguration::majority;
 use kvorum_cluster::survey::Witness;
-use kvorum_cluster::verdict::{Answer, Data, LATE_CALLS_TIME};
+use kvorum_cluster::verdict::{Answer, Data, LATE_CALLS_TIME, rejection_of};
 use kvorum_store::Member;
 
 use super::Start;
@@ -69,8 +72,32 @@ impl Start {
                 self.decide(now)
             }
             Some(Prospect::MayElectLeader) if heard.port.listened < wait_max => self.wait(None),
-            _ => self.force(now),
+            _ => match self.rejection_by_possible_quorum(&heard, data.as_ref()) {
+                Some(reason) => self.wait(Some(format!(
+                    "--force-new-cluster waits, because enough members run for a quorum, and this member cannot ask \
+                     them: {reason}. Correct that, or stop them to force a new cluster anyway"
+                ))),
+                None => self.force(now),
+            },
         }
+    }
+
+    /// Why a request to a running voter has failed, if the voters that are not silent are a majority together with
+    /// this member. `None` for a copy of the data at other addresses, which no voter counts on.
+    fn rejection_by_possible_quorum<'h>(&self, heard: &'h Heard, data: Option<&Data>) -> Option<&'h str> {
+        let others: Vec<Member> = match data.and_then(|data| Some((data, data.own()?))) {
+            Some((_, own)) if !self.settings.flags.has_url_of(own) => return None,
+            Some((data, _)) => data.other_voters().cloned().collect(),
+            None => {
+                let at = |url: &String| Member { peer_urls: vec![url.clone()], ..Member::default() };
+                self.settings.configured_urls.iter().map(at).collect()
+            }
+        };
+
+        let may_vote = |url: &String| matches!(heard.lists.get(url), Some(Answer::Rejected(_) | Answer::Cluster(_)));
+        let running = others.iter().filter(|voter| voter.peer_urls.iter().any(may_vote)).count();
+        let reason = others.iter().find_map(|voter| rejection_of(voter, &heard.lists));
+        reason.filter(|_| running + 1 >= majority(others.len() + 1))
     }
 
     /// Gives members that were restarted together with this one the time to open their ports. Unless the files name

@@ -24,10 +24,11 @@ impl Start {
         self.peers.add_stored(&copy.data);
         // Only a heartbeat from after the survey shows what its sender has now.
         let listen = ROUND_INTERVAL.max(self.settings.election_timeout / 4);
-        let questions = Questions { survey: self.peers.urls.clone(), listen, ..Questions::default() };
+        let urls = &self.peers.urls;
+        let questions = Questions { lists: urls.clone(), survey: urls.clone(), listen, ..Questions::default() };
         let Some(heard) = self.answers_to(&questions) else { return Action::Ask(questions) };
 
-        match rollback::next_step(&copy.standing, &copy.cluster, &heard.survey, &heard.port) {
+        match rollback::next_step(&copy.standing, &copy.cluster, &heard.survey, &heard.port, &heard.lists) {
             rollback::Step::Wait(obstacle) => {
                 let reason = format!("the disk of this member is an older copy, and it cannot return yet: {obstacle}");
                 self.wait((obstacle != rollback::Obstacle::Callers).then_some(reason))

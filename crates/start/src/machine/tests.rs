@@ -72,6 +72,23 @@ fn the_force_flag_is_ignored_only_in_place_and_beside_a_quorum() {
 }
 
 #[test]
+fn the_force_flag_waits_while_voters_that_reject_requests_could_be_part_of_a_quorum() {
+    let rejecting = |number| (number, 0, Answer::Rejected("alert".to_owned()));
+    let scene = |contents, starting| Scene { running: Vec::new(), starting, ..Scene::new(contents).forced() };
+    assert_eq!(scene(Contents::Sound(data()), vec![rejecting(2), rejecting(3)]).outcome(), None);
+    assert_eq!(scene(Contents::Sound(data()), vec![rejecting(3)]).outcome(), None);
+    assert_eq!(scene(Contents::Refused("data loss".to_owned()), vec![rejecting(2)]).outcome(), None);
+
+    let mut of_five = data();
+    of_five.members.extend([4, 5].map(|number| (member(number).id, member(number))));
+    assert_eq!(scene(Contents::Sound(of_five), vec![rejecting(2)]).action(), Action::Run(Permit::Force));
+
+    let mut copy_elsewhere = scene(Contents::Sound(data()), vec![rejecting(2), rejecting(3)]);
+    copy_elsewhere.flags.peer_urls = member(9).peer_urls;
+    assert_eq!(copy_elsewhere.action(), Action::Run(Permit::Force));
+}
+
+#[test]
 fn members_that_restart_together_ignore_the_force_flag() {
     let action = |running, answer| {
         Scene { running, starting: vec![(3, 1_000, answer)], ..Scene::new(Contents::Sound(data())).forced() }.action()

@@ -208,6 +208,7 @@ impl World {
             listened: Duration::from_millis(self.now - inquiry.began),
             is_reached: !inquiry.callers.is_empty(),
             strangers: recent.map(|(peer, _)| caller(*peer)).collect(),
+            rejection: None,
             report: self.heartbeat_for(machine),
         }
     }

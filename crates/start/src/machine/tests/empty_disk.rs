@@ -166,3 +166,12 @@ fn a_waiting_member_joins_as_the_learner_that_an_operator_adds_in_its_place() {
         }
     }
 }
+
+#[test]
+fn with_auto_repair_no_cluster_is_founded_beside_a_founder_that_rejects_requests() {
+    let scene = |third| Scene { starting: vec![(2, 0, Answer::Empty), (3, 0, third)], ..beside(&[]) };
+    let rejected = || Answer::Rejected("alert".to_owned());
+    assert!(matches!(scene(Answer::Silent).with_auto_repair().action(), Action::Run(Permit::First { .. })));
+    assert_eq!(scene(rejected()).with_auto_repair().outcome(), None);
+    assert_eq!(scene(rejected()).outcome(), scene(Answer::Silent).outcome());
+}
