@@ -13,6 +13,7 @@ mod log_comparison;
 mod marks;
 mod pending_changes;
 mod persistence;
+mod renewals;
 mod replication;
 mod rollback;
 mod stale_tail;
@@ -156,6 +157,9 @@ pub struct Consensus {
     pending_changes: PendingChanges,
     rounds: Rounds,
     history: KnownHistory,
+    /// No applied entry after this one is a client's write; see `fork`.
+    last_write: Position,
+    hasty_peers: renewals::HastyPeers,
     floor: VotingFloor,
     /// Set from the start until this member has caught up with a leader.
     log_comparison: Option<log_comparison::LogComparison>,
@@ -245,6 +249,8 @@ impl Consensus {
             pending_changes: PendingChanges::default(),
             rounds: Rounds::default(),
             history: KnownHistory::new(config.seed),
+            last_write: Position::default(),
+            hasty_peers: renewals::HastyPeers::default(),
             floor: VotingFloor::default(),
             log_comparison: None,
             skipped_to: None,
@@ -398,6 +404,7 @@ impl Consensus {
         }
 
         self.learn_history(&message);
+        self.record_program_of_sender(&message);
         if self.is_from_candidate_without_committed_entry(&message) {
             return Ok(());
         }

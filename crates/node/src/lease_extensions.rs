@@ -9,9 +9,10 @@
 //!   only if it is overdue by 3 E. The deadlines themselves do not change.
 //! - **Credit.** A renewal that waits for a log entry may block other renewals behind it. The duration of such a stall
 //!   is added to every lease, up to 10 E since the lease's last renewal. A renewal resets the lease's credit.
-//! - **Inheritance.** A new leader restarts every timer with the TTL plus E, as in etcd. After a leadership transfer,
-//!   however, the old leader sends its deadlines and credit, and the new leader shortens its timers to them. Inherited
-//!   deadlines grow only by the message's transit time, and by any time beyond E/2 until the new leader's first commit.
+//! - **Inheritance.** A new leader restarts every timer with the TTL plus E, as in etcd, or plus 2 E if etcd may have
+//!   led before. After a leadership transfer, however, the old leader sends its deadlines and credit, and the new
+//!   leader shortens its timers to them. Inherited deadlines grow only by the message's transit time, and by any time
+//!   beyond E/2 until the new leader's first commit.
 //!
 //! Under one leader, a lease therefore outlives its deadline by at most 13 E before the leader treats it as expired.
 //!
@@ -41,6 +42,12 @@ pub struct LeaseExtensions {
 impl LeaseExtensions {
     pub const fn new(election_timeout: Duration) -> Self {
         Self { election_timeout }
+    }
+
+    /// What a new leader adds to each lease. A hasty leader, such as etcd's, acknowledges renewals for up to two
+    /// election timeouts after it has lost its quorum.
+    pub fn after_election(self, may_succeed_hasty_leader: bool) -> Duration {
+        if may_succeed_hasty_leader { 2 * self.election_timeout } else { self.election_timeout }
     }
 
     /// The leader begins to postpone expiries when no quorum has confirmed the leader for this long. The leader looks

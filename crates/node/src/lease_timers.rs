@@ -179,9 +179,9 @@ impl LeaseTimers {
     }
 
     /// Starts the timers because this member became the leader of `term`. Every lease gets its TTL, or the time in its
-    /// checkpoint, plus an election timeout. If many leases would expire in the same second, some get more. Further
-    /// calls in the same term change nothing.
-    pub fn promote(&mut self, term: Term, now: MemberTime, election_timeout: Duration) {
+    /// checkpoint, plus `grace` ([`LeaseExtensions::after_election`]). If many leases would expire in the same second,
+    /// some get more. Further calls in the same term change nothing.
+    pub fn promote(&mut self, term: Term, now: MemberTime, election_timeout: Duration, grace: Duration) {
         if self.term.replace(term) == Some(term) {
             return;
         }
@@ -192,14 +192,14 @@ impl LeaseTimers {
             let left =
                 if timer.renewed_in_term == Some(term) { timer.ttl_seconds } else { remaining_ttl_seconds(timer) };
             let left = duration_of(left);
-            timer.set_deadline(now + left + election_timeout, Duration::ZERO, self.stall_time);
+            timer.set_deadline(now + left + grace, Duration::ZERO, self.stall_time);
             timer.is_expired = false;
             timer.checkpoint_due = interval.filter(|interval| left > *interval).map(|interval| now + interval);
         }
         self.rebuild_due_sets();
 
         if self.timers.len() >= REVOKES_PER_SECOND {
-            self.spread_out(now, election_timeout);
+            self.spread_out(now, grace);
             self.rebuild_due_sets();
         }
     }
@@ -460,7 +460,7 @@ mod tests {
 
     fn leader_timers() -> LeaseTimers {
         let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL));
-        timers.promote(Term(2), at(0), Duration::ZERO);
+        timers.promote(Term(2), at(0), Duration::ZERO, Duration::ZERO);
         timers
     }
 
@@ -496,7 +496,7 @@ mod tests {
     #[test]
     fn an_expired_lease_is_not_reported_as_gone_before_its_revocation() {
         let mut timers = LeaseTimers::new(None);
-        timers.promote(Term(2), at(0), Duration::from_millis(1_000));
+        timers.promote(Term(2), at(0), SECOND, SECOND);
         timers.insert(at(0), LeaseId(1), 5, 0);
         assert_eq!(timers.take_expired(at(5_000)), [LeaseId(1)]);
         assert_eq!(timers.time_to_live(at(6_500), LeaseId(1)), Some((5, 0)));
@@ -507,7 +507,7 @@ mod tests {
         let mut timers = LeaseTimers::new(Some(CHECKPOINT_INTERVAL));
         timers.insert(at(0), LeaseId(1), 10, 4);
         assert!(timers.take_expired(at(u64::MAX / 2)).is_empty());
-        timers.promote(Term(2), at(100_000), Duration::from_millis(1_000));
+        timers.promote(Term(2), at(100_000), SECOND, SECOND);
         assert_eq!(timers.time_to_live(at(100_000), LeaseId(1)), Some((10, 5)));
         assert_eq!(
             timers.renew(Term(2), at(100_001), at(100_001), LeaseId(1)),
@@ -530,7 +530,7 @@ mod tests {
         let ends = |id, milliseconds| Deadline { id, at: at(milliseconds), credit: Duration::ZERO };
         let inherited = vec![ends(LeaseId(1), 500), ends(LeaseId(2), 500)];
         assert_eq!(timers.final_deadlines(Term(2), inherited.clone()), [ends(LeaseId(2), 500)]);
-        timers.promote(Term(2), at(0), Duration::from_millis(1_000));
+        timers.promote(Term(2), at(0), SECOND, SECOND);
         assert_eq!(timers.final_deadlines(Term(2), inherited), [ends(LeaseId(1), 11_000), ends(LeaseId(2), 500)]);
     }
 
@@ -540,7 +540,7 @@ mod tests {
         (1..=1_000).for_each(|id| timers.insert(at(0), LeaseId(id), 1_000, 0));
         timers.demote();
         assert_eq!(timers.stopped, 0, "none was running");
-        timers.promote(Term(2), at(0), Duration::ZERO);
+        timers.promote(Term(2), at(0), Duration::ZERO, Duration::ZERO);
         timers.demote();
         assert_eq!(timers.stopped, 1_000);
         timers.demote();
@@ -565,7 +565,7 @@ mod tests {
         for id in 1..=3_000 {
             timers.insert(at(0), LeaseId(id), 5, 0);
         }
-        timers.promote(Term(2), at(0), Duration::ZERO);
+        timers.promote(Term(2), at(0), Duration::ZERO, Duration::ZERO);
         let mut revoked = 0;
         for second in 0..20u64 {
             let mut here = 0;

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::request_op::Request;
@@ -135,8 +136,8 @@ pub struct Machine<W> {
     postponed: Option<(LogEntry, Command)>,
     /// The request of the entry that was taken from the queue last.
     request: Box<InternalRaftRequest>,
-    /// The term in which this member is the leader; `None` while it does not lead.
-    leading_term: Option<Term>,
+    /// The term in which this member is the leader, and what it adds to each lease; `None` while it does not lead.
+    leading_term: Option<(Term, Duration)>,
     /// The index of the last database received from the leader. Queued entries up to this index are skipped, because
     /// that database contains them.
     installed_index: LogIndex,
@@ -229,7 +230,7 @@ impl<W> Machine<W> {
 
         while let Some(work) = self.queue.pop_front() {
             match work {
-                Work::BecomeLeader { term } => self.leading_term = Some(term),
+                Work::BecomeLeader { term, lease_grace } => self.leading_term = Some((term, lease_grace)),
                 Work::StepDown => {
                     self.leading_term = None;
                     shared.leases().demote();
@@ -274,9 +275,9 @@ impl<W> Machine<W> {
                 self.writer.apply_empty(position);
                 // A term begins with an empty entry. Once its leader has applied that entry, it knows all leases that
                 // were granted before, and can start their timers.
-                if self.leading_term == Some(entry.term) {
+                if let Some((_, grace)) = self.leading_term.filter(|(term, _)| *term == entry.term) {
                     *shared.lease_rules() = Some(self.writer.lease_rules());
-                    shared.leases().promote(entry.term, clock(), self.config.election_timeout);
+                    shared.leases().promote(entry.term, clock(), self.config.election_timeout, grace);
                 }
                 Ok(())
             }

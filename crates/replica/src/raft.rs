@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use kvorum_api::{EtcdError, LeaseId, LogIndex, MemberId, Term, WhileUndecided, raftpb};
 use kvorum_base::clock::MemberTime;
-use kvorum_node::{Consensus, DataLoss, InvalidMessage, MessageError, Persist, RaftError, ReadIndex, RequestIds, Role};
+use kvorum_node::{
+    Consensus, DataLoss, InvalidMessage, LeaseExtensions, MessageError, Persist, RaftError, ReadIndex, RequestIds, Role,
+};
 use kvorum_store::{Caller, auth};
 
 use self::changes::Change;
@@ -378,7 +380,9 @@ impl<W> Raft<W> {
                 self.remaining_times = leases.end(now, &self.consensus, shared, &mut output.renewals);
             }
             self.leases = leading_term.map(|_| LeaseKeeper::new(now, &self.consensus, self.config));
-            self.work.push(leading_term.map_or(Work::StepDown, |term| Work::BecomeLeader { term }));
+            let extensions = LeaseExtensions::new(self.config.election_timeout);
+            let lease_grace = extensions.after_election(self.consensus.may_succeed_hasty_leader());
+            self.work.push(leading_term.map_or(Work::StepDown, |term| Work::BecomeLeader { term, lease_grace }));
         }
 
         self.leader_contact = self.leader_contact.next(now, &self.consensus, self.config.election_timeout);

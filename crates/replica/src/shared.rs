@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use kvorum_api::raftpb::{ConfChange, ConfState};
 use kvorum_api::{LogIndex, Term};
@@ -18,8 +19,8 @@ pub(crate) enum Work {
     /// A committed entry.
     Apply(LogEntry),
     /// This member became the leader of `term`. The state machine starts the lease timers when it applies the term's
-    /// first entry.
-    BecomeLeader { term: Term },
+    /// first entry, and adds `lease_grace` to each.
+    BecomeLeader { term: Term, lease_grace: Duration },
     /// This member is no longer the leader.
     StepDown,
 }

@@ -675,7 +675,7 @@ fn is_passed_on(kind: MessageType) -> bool {
     matches!(kind, MessageType::MsgProp | MessageType::MsgReadIndex)
 }
 
-fn is_from_leader(kind: MessageType) -> bool {
+pub(super) fn is_from_leader(kind: MessageType) -> bool {
     use MessageType::{MsgApp, MsgHeartbeat, MsgReadIndexResp, MsgSnap, MsgTimeoutNow};
     matches!(kind, MsgApp | MsgHeartbeat | MsgReadIndexResp | MsgSnap | MsgTimeoutNow)
 }

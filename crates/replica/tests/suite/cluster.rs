@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
-use kvorum_api::raftpb::{ConfChange, ConfChangeType, Message};
+use kvorum_api::raftpb::{ConfChange, ConfChangeType, History, Message};
 use kvorum_api::{EtcdError, LeaseId, LogIndex, MemberId, WhileUndecided};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::bootstrap::BootstrapMember;
@@ -47,6 +47,8 @@ pub struct Cluster {
     pub sent_bytes: BTreeMap<u64, usize>,
     /// Members whose clock does not tick.
     pub paused: Vec<u64>,
+    /// Members whose messages arrive as those of etcd do, without a history.
+    pub like_etcd: Vec<u64>,
     pub renewals_caller: WhileUndecided,
     pub durable: BTreeMap<u64, HardState>,
     /// What was written, by member and index.
@@ -89,6 +91,7 @@ impl Cluster {
             databases: Vec::new(),
             sent_bytes: BTreeMap::new(),
             paused: Vec::new(),
+            like_etcd: Vec::new(),
             renewals_caller: WhileUndecided::Blocks,
             durable: BTreeMap::new(),
             logs: BTreeMap::new(),
@@ -236,7 +239,10 @@ impl Cluster {
             let Some(next) = self.network.iter().position(|(from, message)| !(self.holds)(*from, message)) else {
                 return;
             };
-            let (_, message) = self.network.remove(next);
+            let (from, mut message) = self.network.remove(next);
+            if self.like_etcd.contains(&from) {
+                message.history = Some(History { not_kept: Some(true), ..History::default() });
+            }
             self.step(message.to(), false, |raft, output| raft.handle_message(message, output));
         }
     }

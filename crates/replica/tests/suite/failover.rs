@@ -38,6 +38,27 @@ fn wait_left(cluster: &Cluster, member: u64) -> Option<Duration> {
     cluster.members[&member].raft.leader_contact().wait_left(cluster.now)
 }
 
+/// etcd's leader acknowledges renewals for up to two election timeouts after it has lost its quorum.
+#[test]
+fn leases_outlast_the_last_renewal_by_a_leader_of_etcd_also_after_a_further_change_of_leader() {
+    for (like_etcd, is_transferred, grace) in [(vec![], false, 1_000), (vec![1], false, 2_000), (vec![1], true, 2_000)]
+    {
+        let mut cluster = Cluster::new(3);
+        cluster.like_etcd = like_etcd;
+        cluster.grant(1, 7, 5);
+        cluster.holds = isolates::<1>;
+        replace_leader(&mut cluster);
+        if is_transferred {
+            cluster.move_leader(3, 2);
+        }
+
+        cluster.pass(5_000 + grace - 100);
+        assert!(cluster.has_lease(2, 7), "{grace}");
+        cluster.pass(700);
+        assert!(!cluster.has_lease(2, 7), "{grace}");
+    }
+}
+
 #[test]
 fn nothing_is_forwarded_to_a_leader_that_is_gone() {
     let mut cluster = Cluster::new(3);
