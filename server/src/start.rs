@@ -319,6 +319,7 @@ pub fn launch_observed(config: &Config, progress: &StartProgress) -> Result<Runn
         misplaced_data: MisplacedDataCheck::new(&core, &bridge, opened.inquiry, is_first_run),
         repair_files,
         required_auth,
+        has_recovered: matches!(permit, Permit::Recover(_)),
         bridge,
     };
 

@@ -49,7 +49,7 @@ impl PeerHash {
 pub trait View {
     fn member_id(&self) -> MemberId;
     fn is_leader(&self) -> bool;
-    /// All other members, ordered by id.
+    /// All other members that may have data, ordered by id.
     fn peers(&self) -> Vec<Member>;
     /// The hashes computed by finished compactions, in ascending order of revision.
     fn finished_hashes(&self) -> Vec<FinishedHash>;

@@ -54,6 +54,8 @@ pub struct Housekeeping {
     pub misplaced_data: MisplacedDataCheck,
     pub repair_files: RepairFiles,
     pub required_auth: Option<RequiredAuth>,
+    /// Whether this start has carried out `kvorumutl recover`.
+    pub has_recovered: bool,
 }
 
 impl Housekeeping {
@@ -93,6 +95,9 @@ impl Housekeeping {
 
         let versions = async { tokio::join!(self.watch_versions(), self.watch_downgrades()) };
         let alarms = async {
+            if self.has_recovered {
+                lost_majority::disarm_alarms_of_lost_members(&self.core).await;
+            }
             // An alarm about data that no client can read would stop the cluster's writes for nothing.
             replay_check::until_confirmed(&self.core).await;
             tokio::join!(self.compare_all_data(), self.compare_compactions(), quota_recheck::run(&self.core))

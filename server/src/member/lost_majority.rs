@@ -1,6 +1,10 @@
 //! A running member's part in `kvorumutl recover`: it takes the census, and restarts when the operator has confirmed.
-//! The start carries the order out (`kvorum_start`).
+//! The start carries the order out (`kvorum_start`). Afterwards, the member ends the alarms of the lost members.
 
+use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
+use kvorum_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest};
+use kvorum_api::{EtcdError, MemberId};
+use kvorum_base::ids::to_hex;
 use kvorum_cluster::lost_majority::{Census, Veto};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::{Marker, MemberFiles};
@@ -58,6 +62,26 @@ async fn take_census(core: &Core, dialer: &Dialer, bridge: &PeerBridge) -> Censu
         census.veto.get_or_insert(Veto::ForceFlag);
     }
     census
+}
+
+/// Disarms the CORRUPT alarms of the members that a recovery has just given up. Their data are gone with them, and
+/// their alarms would block all writes. An alarm about the survivor, or about the whole cluster, stays.
+pub async fn disarm_alarms_of_lost_members(core: &Core) {
+    while try_to_disarm(core).await.is_err() {
+        tokio::time::sleep(repair::ROUND_INTERVAL).await;
+    }
+}
+
+async fn try_to_disarm(core: &Core) -> Result<(), EtcdError> {
+    core.linearize().await?;
+    for AlarmMember { member_id, alarm } in core.reader.alarms() {
+        if alarm == AlarmType::Corrupt as i32 && core.reader.members().removed.contains(&MemberId(member_id)) {
+            let alarm = Some(AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm });
+            core.propose(InternalRaftRequest { alarm, ..InternalRaftRequest::default() }).await?;
+            tracing::info!(from = to_hex(member_id), "disarmed the CORRUPT alarm of a member that was given up");
+        }
+    }
+    Ok(())
 }
 
 /// Knowing a leader is no proof, because a learner never forgets its leader.

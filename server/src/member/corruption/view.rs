@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
+use kvorum_cluster::start_mark::has_published;
 use kvorum_store::{FinishedHash, HashKv, Member};
 use parking_lot::Mutex;
 
@@ -61,7 +62,10 @@ impl View for CoreView {
     }
 
     fn peers(&self) -> Vec<Member> {
-        let is_peer = |member: &&Member| member.id != self.member_id() && Some(member.id) != self.left_out;
+        // A learner that has never run has no data. After a recovery, a lost member may answer at its URLs.
+        let is_vacant = |member: &Member| member.is_learner && !has_published(member);
+        let is_peer =
+            |member: &&Member| member.id != self.member_id() && Some(member.id) != self.left_out && !is_vacant(member);
         self.core.reader.members().members.values().filter(is_peer).cloned().collect()
     }
 
