@@ -26,7 +26,8 @@
 //! - [`damage`] scrubs the database, and withdraws the member if a checksum does not match. [`repair`] then asks for
 //!   the restart that repairs it.
 //! - [`corruption`], [`data_loss`] and [`misplaced_data`] detect wrong data, and raise an alarm or stop the member.
-//!   [`fatal`] lists the other errors that stop a member.
+//!   [`fatal`] lists the other errors that stop a member. `split_brain` reports a forced new cluster that lacks writes
+//!   of this one.
 
 mod archive_clock;
 mod archive_folder;
@@ -75,6 +76,7 @@ pub mod required_auth;
 pub mod role_risks;
 pub mod shared_job;
 pub mod snapshot_transfer;
+mod split_brain;
 pub mod task_waits;
 pub mod unreachable;
 pub(crate) mod values;

@@ -31,7 +31,7 @@ pub use error::{Code, EtcdError};
 pub use leases::{LeaseId, RenewalOutcome, WhileUndecided};
 pub use methods::GrpcMethod;
 pub use numbers::{HistoryName, LogIndex, MemberId, Term};
-pub use raft_log::{HardState, LogEntry, Position, UnknownEntryType};
+pub use raft_log::{Fork, HardState, LogEntry, Position, UnknownEntryType};
 
 /// The etcd release whose behaviour Kvorum matches on the wire, in its files and on its command line.
 pub const ETCD_VERSION: &str = "3.7.5";

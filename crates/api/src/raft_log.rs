@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{LogIndex, MemberId, Term, raftpb};
+use crate::{HistoryName, LogIndex, MemberId, Term, raftpb};
 
 /// Raft's hard state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,6 +24,22 @@ impl Position {
     /// Compares the last entries of two logs as Raft does in an election: by term, and then by index.
     pub fn is_older_than(self, other: Self) -> bool {
         (self.term, self.index) < (other.term, other.index)
+    }
+}
+
+/// Where a forced new cluster, such as that of `kvorumutl recover`, has left the history of its former cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fork {
+    /// The name of the new history.
+    pub history: HistoryName,
+    /// The last entry that the new history took over.
+    pub shared: Position,
+}
+
+impl Fork {
+    /// Whether the new history lacks the entry at `position` in the log of a member whose history has the name `own`.
+    pub fn lacks(self, own: Option<HistoryName>, position: Position) -> bool {
+        own != Some(self.history) && (position.index > self.shared.index || position.term > self.shared.term)
     }
 }
 

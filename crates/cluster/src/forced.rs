@@ -10,7 +10,7 @@
 use std::fmt::Display;
 
 use kvorum_api::raftpb::{ConfChange, ConfState, Entry, EntryType};
-use kvorum_api::{LogIndex, MemberId, Term};
+use kvorum_api::{LogIndex, MemberId, Position, Term};
 use kvorum_node::{HardState, RecoveredLog};
 use kvorum_store::{Member, MemberChange};
 use prost::Message;
@@ -31,6 +31,8 @@ pub struct Forced {
     pub written: Vec<Entry>,
     /// The hard state to write together with `written`. It commits every entry.
     pub hard_state: HardState,
+    /// The last entry that the new cluster has in common with the former one.
+    pub shared: Position,
 }
 
 /// A change of the membership in the log cannot be read.
@@ -87,7 +89,9 @@ pub fn force(
         true => HardState { commit, ..log.hard_state },
         false => HardState { term, vote: Some(own_id), commit },
     };
-    Ok(Forced { kept, written, hard_state })
+    let position_of = |entry: &Entry| Position { index: LogIndex(entry.index()), term: Term(entry.term()) };
+    let shared = kept.last().map_or(log.snapshot, position_of);
+    Ok(Forced { kept, written, hard_state, shared })
 }
 
 fn read_change(entry: &Entry) -> Result<Option<MemberChange>, UnreadableEntry> {

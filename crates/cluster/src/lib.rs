@@ -32,7 +32,7 @@ use std::future::Future;
 use std::num::ParseIntError;
 use std::time::Duration;
 
-use kvorum_api::{HistoryName, MemberId};
+use kvorum_api::{Fork, HistoryName, MemberId};
 use kvorum_store::{Member, members_from_json};
 
 pub use startup_disk::StartupDisk;
@@ -73,6 +73,8 @@ pub struct PeerMembers {
     /// The id of the peer's history, which changes with a restore or a forced new cluster. `None` if the peer has no id
     /// yet, or runs a program that does not report it.
     pub history: Option<HistoryName>,
+    /// Where that history began, if the peer knows that a forced new cluster began it.
+    pub fork: Option<Fork>,
     /// A random number that the first leader after the bootstrap or restore drew. It tells apart two restores of the
     /// same snapshot. `None` if that leader did not run Kvorum, or the peer has dropped the record of its term.
     pub first_election: Option<u64>,
@@ -114,6 +116,11 @@ impl PeerMembers {
     /// Whether the peer's history began with a restore or a forced new cluster.
     pub fn is_restored(&self) -> bool {
         self.history.is_some_and(|name| name != HistoryName::ORIGINAL)
+    }
+
+    /// The peer's fork, if a member whose history has the name `own` is known not to have come along.
+    pub fn fork_from(&self, own: Option<HistoryName>) -> Option<Fork> {
+        self.fork.filter(|fork| own.is_some_and(|own| own != fork.history))
     }
 
     /// Whether the cluster may have taken writes since it was founded or restored. A peer that lags behind may have

@@ -114,9 +114,13 @@ pub struct FileIdentity {
 }
 
 impl FileIdentity {
-    /// Fails if these files may be the only copy of a committed entry.
+    /// Fails if these files may be the only copy of a committed entry. A forced new cluster has given up all entries
+    /// after its fork, so only writes of clients count beside it.
     fn check_not_newer(&self, cluster: &PeerMembers, survey: &Survey) -> Result<(), Obstacle> {
-        let is_newer = survey.current_standings(cluster.cluster_id).any(|other| self.is_newer_than(other));
+        let is_newer = match cluster.fork_from(self.history) {
+            Some(fork) => self.standing.as_ref().is_some_and(|own| own.has_writes_beyond(self.history, fork)),
+            None => survey.current_standings(cluster.cluster_id).any(|other| self.is_newer_than(other)),
+        };
         if is_newer { Err(Obstacle::NewerData) } else { Ok(()) }
     }
 

@@ -107,6 +107,10 @@ pub fn next_step(
         return resume(own, cluster, survey, port, invitation.is_some()).map_or_else(Step::Wait, Step::Resume);
     };
 
+    if let Some(fork) = list.fork_from(cluster.history) {
+        return if own.has_writes_beyond(cluster.history, fork) { Step::StayOut } else { Step::Replace };
+    }
+
     // A member learns where a term began shortly after the election. Under a leader that runs etcd it never does.
     let mut current = survey.current_standings(cluster.cluster_id);
     if current.clone().any(|standing| standing.lacks_entry_of(own)) {

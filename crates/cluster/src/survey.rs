@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum_api::{LogIndex, MemberId, Position, Term, raftpb};
+use kvorum_api::{Fork, HistoryName, LogIndex, MemberId, Position, Term, raftpb};
 use kvorum_node::consensus::{lacks_committed_entry, lacks_confirmed_entries};
 use kvorum_node::{Consensus, VotingFloor};
 use kvorum_store::Member;
@@ -43,6 +43,9 @@ pub struct Standing {
     pub last: Position,
     /// The last entry that it knows to be committed.
     pub committed: Position,
+    /// No committed entry after this one is a client's write. Known only for a member's own files, and never sent.
+    #[serde(skip)]
+    pub last_write: Option<Position>,
     /// How far it knows each member to have stored the log.
     pub confirmed: BTreeMap<MemberId, LogIndex>,
     /// Where its latest terms began.
@@ -135,6 +138,12 @@ impl Standing {
             term_ends: consensus.committed_term_ends(),
             ..Self::of_history(consensus.id(), &consensus.history())
         }
+    }
+
+    /// Whether this member, whose history has the name `own`, has writes of clients that the history after `fork`
+    /// lacks.
+    pub fn has_writes_beyond(&self, own: Option<HistoryName>, fork: Fork) -> bool {
+        fork.lacks(own, self.last_write.unwrap_or(self.committed))
     }
 
     /// Whether this member's log lacks an entry that is committed on `other`.

@@ -403,6 +403,14 @@ fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option
         return None;
     }
 
+    // A cluster that was forced on a learner of this one has no claim on writes that it lacks.
+    let has_own_learner = |cluster: &PeerMembers| cluster.voters().any(|voter| data.members.contains_key(&voter.id));
+    let left = evidence.clusters().filter(|(_, cluster)| cluster.member(own.id).is_none() && has_own_learner(cluster));
+    let mut forks = left.filter_map(|(_, cluster)| cluster.fork);
+    if forks.any(|fork| fork.lacks(running.history, running.last_write)) {
+        return None;
+    }
+
     let listed = evidence.clusters().find_map(|(url, cluster)| {
         let is_own = |member: &&Member| is_same_member(flags, (data.cluster_id, own.id), cluster, member);
         let member = cluster.members.iter().find(is_own).filter(|_| is_ahead(cluster, flags, data, running))?;

@@ -3,7 +3,7 @@
 //! each member has stored the committed log; and this member's commit index.
 //!
 //! A member can start without the file, so it is overwritten in place, and a damaged record counts as empty.
-//! The name and the terms change rarely, and are synced. The rest changes several times a second and is not
+//! The name, the fork and the terms change rarely, and are synced. The rest changes several times a second and is not
 //! synced, so it has a page of its own.
 
 use std::io::ErrorKind;
@@ -59,19 +59,21 @@ impl HistoryFile {
             confirmations: rest.confirmations,
             commit_index: rest.commit_index.filter(|_| is_same_term),
             commit_term: rest.commit_term.filter(|_| is_same_term),
+            last_write_index: rest.last_write_index,
+            last_write_term: rest.last_write_term,
             ..synced
         })
     }
 
     /// Stores `history`, unless it equals what was last written. Syncs only on the first write, after a failed write,
-    /// or if the name or the terms have changed.
+    /// or if the name, the fork or the terms have changed.
     pub fn write(&mut self, history: History) -> Result<(), DiskError> {
         if self.written.as_ref() == Some(&history) {
             return Ok(());
         }
 
-        let is_synced =
-            self.written.take().is_some_and(|last| last.name == history.name && last.terms == history.terms);
+        let lasting = lasting_part(&history);
+        let is_synced = self.written.take().is_some_and(|last| lasting_part(&last) == lasting);
         let path = self.member.join(FILE);
         let write = || {
             // A part of a bad block cannot be overwritten, so an unreadable file is created anew.
@@ -82,7 +84,6 @@ impl HistoryFile {
             let latest_term = history.terms.iter().take(1).copied().collect();
             file.write_at(CONFIRMATIONS_OFFSET as u64, &encode(&History { terms: latest_term, ..history.clone() }))?;
             if !is_synced {
-                let lasting = History { name: history.name, terms: history.terms.clone(), ..History::default() };
                 file.write_at(0, &encode(&lasting))?;
                 file.sync_all()?;
                 self.file_system.sync_directory(&self.member)?;
@@ -94,6 +95,12 @@ impl HistoryFile {
         self.written = Some(history);
         Ok(())
     }
+}
+
+/// What the first record holds.
+fn lasting_part(history: &History) -> History {
+    let History { name, fork_index, fork_term, .. } = *history;
+    History { name, terms: history.terms.clone(), fork_index, fork_term, ..History::default() }
 }
 
 fn encode(history: &History) -> Vec<u8> {

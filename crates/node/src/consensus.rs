@@ -7,6 +7,7 @@ mod confirmation;
 mod convert;
 mod failover;
 mod fences;
+mod fork;
 mod history;
 mod invariants;
 mod log_comparison;
@@ -22,7 +23,7 @@ mod start;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use kvorum_api::{LogIndex, MemberId, Term, raftpb};
+use kvorum_api::{LogIndex, MemberId, Position, Term, raftpb};
 use kvorum_base::random::Random;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{ProgressState, RawNode, StateRole};
@@ -33,6 +34,7 @@ use self::convert::{
     from_raft_conf_state, to_raft_conf_state, to_raft_entry, to_raft_hard_state, to_raft_message, translate_conf_change,
 };
 pub use self::fences::{DataLoss, InvalidMessage, MessageError};
+pub use self::fork::{fork_in, last_write_in};
 use self::history::KnownHistory;
 pub use self::history::{lacks_committed_entry, lacks_confirmed_entries};
 use self::marks::Mark;
@@ -281,6 +283,7 @@ impl Consensus {
         consensus.raw.raft.skip_bcast_commit(true);
         // Applied entries were read without their data, so a peer must get them from the write-ahead log.
         consensus.raw.mut_store().unload_until(parts.applied.0);
+        consensus.last_write = consensus.applied_position();
         consensus.draw_election_timeout();
         Ok(consensus)
     }
@@ -638,6 +641,7 @@ impl Consensus {
     /// the applied index from the snapshot, once the snapshot is durable.
     pub fn handle_applied(&mut self, index: LogIndex) {
         if index > self.applied && !self.is_restoring() {
+            self.last_write = self.last_write_until(index);
             self.applied = index;
             self.raw.advance_apply_to(index.0);
             self.pending_changes.record_applied(index);
@@ -844,6 +848,10 @@ impl Consensus {
 
     pub fn applied_index(&self) -> LogIndex {
         self.applied
+    }
+
+    fn applied_position(&self) -> Position {
+        Position { index: self.applied, term: self.term_of_entry(self.applied).unwrap_or_default() }
     }
 
     fn hard_state(&self) -> HardState {

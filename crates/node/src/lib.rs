@@ -10,7 +10,9 @@
 //!
 //! In `consensus`, `fences` validates messages and `invariants` asserts Raft's rules. `replication` decides what a
 //! leader sends, and `failover` who replaces a leader whose process has ended. `history`, `log_comparison`,
-//! `stale_tail` and `rollback` guard against wrong disks; `docs/design.md` lists these departures from Raft.
+//! `stale_tail` and `rollback` guard against wrong disks; `docs/design.md` lists these departures from Raft. `fork`
+//! tells whether a member may give way to a forced new cluster, and `renewals` how long a former leader may renew
+//! leases.
 
 #![deny(clippy::disallowed_methods)]
 

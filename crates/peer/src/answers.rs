@@ -114,6 +114,7 @@ fn members_page(shared: &SharedTransport, method: &Method) -> Reply {
         cluster_id: shared.config.cluster_id,
         members: shared.answers.members(),
         history: shared.answers.history_name(),
+        fork: shared.answers.fork(),
         first_election: shared.answers.first_election(),
         log_holders: shared.answers.log_holders(),
     })
@@ -125,6 +126,7 @@ pub(crate) fn members_reply(cluster: &PeerMembers) -> Reply {
     if let Some(name) = cluster.history {
         reply.headers_mut().insert(HISTORY, identity::hex_value(name.0));
     }
+    identity::add_fork(reply.headers_mut(), cluster.fork);
     if let Some(number) = cluster.first_election {
         reply.headers_mut().insert(FIRST_ELECTION, identity::hex_value(number));
     }

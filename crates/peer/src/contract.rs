@@ -8,7 +8,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_api::raftpb;
-use kvorum_api::{EtcdError, HistoryName, LeaseId, MemberId, RenewalOutcome, Term, WhileUndecided};
+use kvorum_api::{EtcdError, Fork, HistoryName, LeaseId, MemberId, RenewalOutcome, Term, WhileUndecided};
 use kvorum_store::Member;
 use serde::{Deserialize, Serialize};
 
@@ -85,7 +85,9 @@ pub trait PeerEvents: Send + Sync + 'static {
 
     /// A peer refused a stream or a message because `sender` was removed from the cluster. `sender` is the local
     /// member, or a member whose message the local member forwarded. May be reported more than once.
-    fn removed_by_peer(&self, sender: MemberId);
+    ///
+    /// `fork` is set if the peer belongs to a forced new cluster, which may be the one that has removed `sender`.
+    fn removed_by_peer(&self, sender: MemberId, fork: Option<Fork>);
 }
 
 /// The request body of `/members/hashkv`.
@@ -118,6 +120,12 @@ pub trait PeerAnswers: Send + Sync + 'static {
     /// The name of this member's history: an id that changes with a restore or a forced new cluster. Sent in a header
     /// of the response to `/members`.
     fn history_name(&self) -> Option<HistoryName> {
+        None
+    }
+
+    /// Where this member's history began, if a forced new cluster began it. Sent in a header of the response to
+    /// `/members`, and to removed members.
+    fn fork(&self) -> Option<Fork> {
         None
     }
 

@@ -10,6 +10,7 @@ use kvorum_store::version::CLUSTER_VERSION_MAX;
 
 use super::PeerConfig;
 use kvorum_api::{ETCD_VERSION, MemberId};
+use kvorum_api::{Fork, HistoryName, LogIndex, Position, Term};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimits;
 use kvorum_base::urls::join;
@@ -36,6 +37,10 @@ pub const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
 pub const FIRST_ELECTION: HeaderName = HeaderName::from_static("x-kvorum-first-election");
 /// A header of the response to `/members`: the ids of the members that are known to have acknowledged log entries.
 pub const LOG_HOLDERS: HeaderName = HeaderName::from_static("x-kvorum-log-holders");
+
+/// A header of the response to `/members`, and of the notice that the caller was removed: the responding member's
+/// [`Fork`], as the history's name, the index and the term, in hexadecimal and separated by commas.
+const FORK: HeaderName = HeaderName::from_static("x-kvorum-fork");
 
 /// Says that the responding member is starting with an empty disk. That member sends it, with the value 1, in its
 /// responses on the peer port.
@@ -200,6 +205,19 @@ pub fn parse_id(text: &str) -> Option<u64> {
     // Check the digits first, because `from_str_radix` would also accept a sign.
     let plain = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     plain.then(|| u64::from_str_radix(text, 16).ok()).flatten()
+}
+
+pub fn add_fork(headers: &mut HeaderMap, fork: Option<Fork>) {
+    let Some(Fork { history, shared }) = fork else { return };
+    let value = format!("{:x},{:x},{:x}", history.0, shared.index.0, shared.term.0);
+    headers.insert(FORK, HeaderValue::try_from(value).expect("hexadecimal digits and commas are a header value"));
+}
+
+/// Reads what [`add_fork`] writes.
+pub fn fork(headers: &HeaderMap) -> Option<Fork> {
+    let mut numbers = text(headers, &FORK)?.split(',').map(parse_id);
+    let history = HistoryName(numbers.next()??);
+    Some(Fork { history, shared: Position { index: LogIndex(numbers.next()??), term: Term(numbers.next()??) } })
 }
 
 /// Whether the member that sent these response headers supports streams.

@@ -394,7 +394,7 @@ impl PeerResponse {
         let log_holders = holders.split(',').filter_map(identity::parse_id).map(MemberId).collect();
 
         let listed = PeerMembers::read(cluster_id, &self.body).map_err(unclear)?;
-        Ok(PeerMembers { history, first_election, log_holders, ..listed })
+        Ok(PeerMembers { history, fork: identity::fork(&self.headers), first_election, log_holders, ..listed })
     }
 
     /// Parses the body as Go parses a boolean.

@@ -339,7 +339,7 @@ impl Remote {
                 return Ok((body, dialect, connection));
             }
             StatusCode::GONE => {
-                self.shared.events.removed_by_peer(self.shared.config.member_id);
+                self.shared.events.removed_by_peer(self.shared.config.member_id, identity::fork(&head.headers));
                 return Err(io::Error::other("the member has been permanently removed from the cluster"));
             }
             StatusCode::NOT_FOUND => {
@@ -531,7 +531,7 @@ impl Remote {
             // etcd takes every 403 to mean that it was removed. But a 403 can also mean that the message reached the
             // wrong member because of a wrong peer URL, and that must not stop this member. So check the text.
             StatusCode::FORBIDDEN if String::from_utf8_lossy(&text).contains(REMOVED_TEXT) => {
-                self.shared.events.removed_by_peer(sender);
+                self.shared.events.removed_by_peer(sender, identity::fork(&head.headers));
                 if sender != self.shared.config.member_id {
                     // The message was forwarded for a removed member. Only that message is lost; the connection works.
                     return Ok(());

@@ -11,6 +11,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kvorum_api::Fork;
 use kvorum_api::raftpb::{Message, MessageType};
 use prost::Message as _;
 use tokio::net::TcpStream;
@@ -39,7 +40,7 @@ const RECORDS_PATH: &str = DatabaseFormat::Records.path();
 
 /// Why a raft message is refused. Each reason has a text for the response, which is etcd's text where etcd has one.
 pub(crate) enum DeliveryError {
-    RemovedSender,
+    RemovedSender(Option<Fork>),
     OtherMember,
     /// The message is a `MsgSnap` without its database. A snapshot must be posted to `/raft/snapshot`.
     NoDatabase,
@@ -48,7 +49,7 @@ pub(crate) enum DeliveryError {
 impl DeliveryError {
     fn text(&self) -> &'static str {
         match self {
-            Self::RemovedSender => "cannot process message from removed member",
+            Self::RemovedSender(_) => "cannot process message from removed member",
             Self::OtherMember => "cannot process message to mismatch member",
             Self::NoDatabase => "cannot process snapshot without its database",
         }
@@ -57,9 +58,13 @@ impl DeliveryError {
     /// etcd answers every refusal with 403. But it also takes every 403 for its own removal, and exits. So a member
     /// that starts from an outdated disk, under a former id, would end its healthy peers.
     fn reply(&self) -> Reply {
-        let is_removed = matches!(self, Self::RemovedSender);
-        let status = if is_removed { StatusCode::FORBIDDEN } else { StatusCode::PRECONDITION_FAILED };
-        answer(status, "application/json", format!(r#"{{"message":"{}"}}"#, self.text()))
+        let (status, fork) = match self {
+            Self::RemovedSender(fork) => (StatusCode::FORBIDDEN, *fork),
+            Self::OtherMember | Self::NoDatabase => (StatusCode::PRECONDITION_FAILED, None),
+        };
+        let mut reply = answer(status, "application/json", format!(r#"{{"message":"{}"}}"#, self.text()));
+        identity::add_fork(reply.headers_mut(), fork);
+        reply
     }
 }
 
@@ -79,7 +84,7 @@ impl SharedTransport {
                     "rejected Raft message from removed member"
                 );
             });
-            return Err(DeliveryError::RemovedSender);
+            return Err(DeliveryError::RemovedSender(self.answers.fork()));
         }
 
         if message.recipient() != self.config.member_id {
@@ -436,7 +441,9 @@ fn accept_stream(shared: &Arc<SharedTransport>, address: Option<IpAddr>, headers
                 "rejected stream from remote peer because it was removed"
             );
         });
-        return failure(StatusCode::GONE, "removed member");
+        let mut reply = failure(StatusCode::GONE, "removed member");
+        identity::add_fork(reply.headers_mut(), shared.answers.fork());
+        return reply;
     }
 
     let Some(peer) = shared.peer(from) else {

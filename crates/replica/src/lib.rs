@@ -50,7 +50,7 @@ use kvorum_store::{Applied, ApplyError};
 pub use handover::Resignation;
 pub use machine::{Answer, ApplyBudget, Machine, MachineFailure, MachineOutput};
 pub use proposals::{InDoubt, NotExecuted};
-pub use raft::{Raft, RaftOutput};
+pub use raft::{Raft, RaftOutput, RemovalNotice};
 pub use shared::SharedReplica;
 
 /// The result of an applied request.

@@ -16,6 +16,7 @@ use kvorum_store::{Caller, auth};
 
 use self::changes::Change;
 use self::proposing::Admission;
+pub use self::proposing::RemovalNotice;
 use self::transfers::Transfer;
 use crate::durable::{Append, Synced, Write};
 use crate::failover::LeaderContact;

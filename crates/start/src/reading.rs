@@ -17,6 +17,7 @@ use kvorum_disk::history::HistoryFile;
 use kvorum_disk::{DiskError, Inspected, Marker, MemberFiles, REPLACE, ReopenError, Wal, wal};
 use kvorum_node::RecoveredLog;
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
+use kvorum_node::consensus::last_write_in;
 use kvorum_node::restart::saved_commit;
 use kvorum_store::Restored;
 
@@ -195,6 +196,7 @@ fn examine(files: &MemberFiles, settings: &Settings, database: &mut impl Databas
         term: log.hard_state.term,
         last: log.last_position(),
         committed: log.committed_position(),
+        last_write: Some(last_write_in(&history, log.committed_position())),
         removed: data.removed.clone(),
         ticket: Some(ticket),
         ..Standing::of_history(data.member_id, &history)
@@ -325,10 +327,11 @@ fn origin_of(files: &MemberFiles, database: &impl Database, is_database_damaged:
     let is_blank = name == Some(HistoryName::ORIGINAL) && ends_in_bootstrap && history.terms.is_empty();
 
     let standing = Standing::of_history(owner.map(|owner| owner.node_id).unwrap_or_default(), &history);
+    let last_write = Some(last_write_in(&history, committed));
     FileIdentity {
         owner: owner.map(|owner| (owner.cluster_id, owner.node_id)),
         members: database.iter().flat_map(|database| database.membership.members.keys()).copied().collect(),
         history: name.filter(|_| !is_blank),
-        standing: (!is_blank).then_some(Standing { committed, ..standing }),
+        standing: (!is_blank).then_some(Standing { committed, last_write, ..standing }),
     }
 }

@@ -35,8 +35,10 @@ pub fn evidence_of(core: &Core, flags: Flags) -> Evidence {
         needs_conversion: false,
     };
     let first_election = core.raft().consensus().first_election();
+    let last_write = core.raft().consensus().last_write();
     let running = Running {
         first_election,
+        last_write,
         has_leader: core.leader().is_some(),
         has_served: core.lifecycle.is_ready(),
         history: core.history_name(),

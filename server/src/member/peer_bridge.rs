@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{HashKvResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
-use kvorum_api::{EtcdError, HistoryName, LeaseId, MemberId, RenewalOutcome, Term, WhileUndecided, raftpb};
+use kvorum_api::{EtcdError, Fork, HistoryName, LeaseId, MemberId, RenewalOutcome, Term, WhileUndecided, raftpb};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::wal::EntryReader;
 use kvorum_disk::{FileSystem, Wal};
 use kvorum_node::limits::LOG_FETCH_BYTES_MAX;
 use kvorum_node::{DataLoss, WantedEntries};
+use kvorum_replica::RemovalNotice;
 use kvorum_replica::durable::{Append, Install};
 use kvorum_store::{Member, ReadError, check_untrusted};
 use kvorum_telemetry::activity::failures;
@@ -27,7 +28,7 @@ use crate::member::fatal::Fatal;
 use crate::member::hashes::HashLimiter;
 use crate::member::outgoing::Peers;
 use crate::member::snapshot_transfer::Snapshots;
-use crate::member::{data_loss, leases, membership_changes, repair, replay_check, reports};
+use crate::member::{data_loss, leases, membership_changes, repair, replay_check, reports, split_brain};
 use kvorum_api::GrpcMethod;
 use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
 use kvorum_auth::matrix;
@@ -177,19 +178,21 @@ impl PeerBridge {
         drop(known_peers);
 
         if membership.removed.contains(&own) {
-            self.stop_removed(&core, REMOVED_GRACE);
+            self.stop_removed(&core, REMOVED_GRACE, None);
         }
     }
 
-    /// Stops this member after `grace`, because it was removed from the cluster.
-    fn stop_removed(&self, core: &Arc<Core>, grace: Duration) {
+    /// Stops this member after `grace`, because it was removed from the cluster. `fork` is that of the peer which has
+    /// said so.
+    fn stop_removed(&self, core: &Arc<Core>, grace: Duration, fork: Option<Fork>) {
         if self.removed.swap(true, Ordering::AcqRel) {
             return;
         }
         core.lifecycle.outages.begin(Outage::Removed, ClientTreatment::LookDead);
 
         // A removal that is not in the member's own log may be that of a repair or of `kvorumutl recover`.
-        let has_missed_removal = (core.leader().is_none() || core.status.is_learner())
+        let is_left_behind = fork.is_some_and(|fork| Some(fork.history) != core.history_name());
+        let has_missed_removal = (core.leader().is_none() || core.status.is_learner() || is_left_behind)
             && !core.reader.members().removed.contains(&core.config.member_id);
         let may_return = self.flags.repairs_itself && (has_missed_removal || !core.lifecycle.is_ready());
         if may_return {
@@ -502,9 +505,16 @@ impl PeerEvents for PeerBridge {
         }
     }
 
-    fn removed_by_peer(&self, sender: MemberId) {
-        if let Some(core) = self.core.upgrade().filter(|core| core.raft().handle_removal_notice(sender)) {
-            self.stop_removed(&core, if core.lifecycle.is_ready() { REMOVED_GRACE } else { Duration::ZERO });
+    fn removed_by_peer(&self, sender: MemberId, fork: Option<Fork>) {
+        let Some(core) = self.core.upgrade() else { return };
+        let notice = core.raft().handle_removal_notice(sender, fork);
+        match notice {
+            RemovalNotice::OtherMember => {}
+            RemovalNotice::SplitBrain(fork) => split_brain::report(&core, fork),
+            RemovalNotice::Removed => {
+                let grace = if core.lifecycle.is_ready() { REMOVED_GRACE } else { Duration::ZERO };
+                self.stop_removed(&core, grace, fork);
+            }
         }
     }
 }
@@ -516,6 +526,10 @@ impl PeerAnswers for PeerBridge {
 
     fn history_name(&self) -> Option<HistoryName> {
         self.core.upgrade()?.history_name()
+    }
+
+    fn fork(&self) -> Option<Fork> {
+        self.core.upgrade()?.raft().consensus().fork()
     }
 
     fn first_election(&self) -> Option<u64> {

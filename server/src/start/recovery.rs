@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kvorum_api::{LogEntry, LogIndex, MemberId, raftpb};
+use kvorum_api::{LogEntry, LogIndex, MemberId, Position, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::addresses::SystemResolver;
@@ -156,7 +156,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
     let resumption = notes::resumption(&files).map_err(StartError::of)?.filter(|_| is_restart);
     consensus.resume_after_rollback(resumption.as_ref().map(Resumption::floor).unwrap_or_default());
     consensus.compare_logs_before_voting(voters_at_join);
-    let history = resume_history(config, &files, is_restart, is_forced, &mut consensus, &reader)?;
+    let history = resume_history(config, &files, is_restart, start.forced_after, &mut consensus, &reader)?;
 
     // Give each stored lease a timer, and collect the settings of the replica.
     let ids = Arc::new(RequestIds::new(start.metadata.node_id, unix_milliseconds()));
@@ -250,18 +250,18 @@ fn prepare_folders(files: &MemberFiles, config: &Config, is_restart: bool, is_fo
 }
 
 /// Gives raft the contents of the file `member/history`, with which members detect lost or foreign data, and saves the
-/// result. `--force-new-cluster` begins a history with a new name instead.
+/// result. A new cluster that was forced after the entry `forced_after` begins a history with a new name instead.
 fn resume_history(
     config: &Config,
     files: &MemberFiles,
     is_restart: bool,
-    is_forced: bool,
+    forced_after: Option<Position>,
     consensus: &mut Consensus,
     reader: &kvorum_store::Reader,
 ) -> Result<HistoryKeeper, StartError> {
     let file = HistoryFile::of(files);
-    if is_forced {
-        consensus.begin_history();
+    if let Some(shared) = forced_after {
+        consensus.begin_history(shared);
     } else {
         let stored = if is_restart { file.read().map_err(StartError::of)? } else { raftpb::History::default() };
         consensus.resume_history(&stored, reader).map_err(|error| StartError::new("database", error))?;
@@ -313,6 +313,8 @@ struct StartedLog {
     metadata: WalMetadata,
     wal: Wal,
     start: Start,
+    /// The last entry that was taken over, if the member has forced a new cluster.
+    forced_after: Option<Position>,
 }
 
 /// Creates the empty write-ahead log of a member that founds or joins a cluster.
@@ -388,10 +390,10 @@ impl Log {
         backend: &LmdbBackend,
         permit: &Permit,
     ) -> Result<StartedLog, StartError> {
-        let Some(JudgedLog { mut log, before_received, data, .. }) = self.judged.take() else {
+        let Some(JudgedLog { log, before_received, data, .. }) = self.judged.take() else {
             let founders = || Ok::<_, StartError>(self.bootstrap_members);
             let start = kvorum_node::restart(RecoveredLog::default(), restored, founders)?;
-            return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start });
+            return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start, forced_after: None });
         };
 
         // The database came from the leader, and a crash may have kept the log from recording that. Write the missing
@@ -404,24 +406,30 @@ impl Log {
             backend.clear_received_mark().map_err(StartError::of)?;
         }
 
-        match permit {
-            Permit::Force => log = self.force(log, restored, &[])?,
-            Permit::Recover(_) => log = self.force(log, restored, &seats(data.members.values(), data.member_id))?,
-            Permit::Restart | Permit::First { .. } => {}
-        }
+        let (log, forced_after) = match permit {
+            Permit::Force => self.force(log, restored, &[])?,
+            Permit::Recover(_) => self.force(log, restored, &seats(data.members.values(), data.member_id))?,
+            Permit::Restart | Permit::First { .. } => (log, None),
+        };
 
         let founders = || self.founders_again(config);
         let start = kvorum_node::restart(log, restored, founders)?;
-        Ok(StartedLog { metadata: self.metadata, wal: self.wal, start })
+        Ok(StartedLog { metadata: self.metadata, wal: self.wal, start, forced_after })
     }
 
     /// Forces a new cluster: all entries of the log are kept and count as committed, followed by configuration changes
-    /// that remove all other members and add `seats`. The changes are synced to the log before this returns.
-    fn force(&mut self, log: RecoveredLog, restored: &Restored, seats: &[Member]) -> Result<RecoveredLog, StartError> {
+    /// that remove all other members and add `seats`. The changes are synced to the log before this returns the new
+    /// log, and the last entry that it has kept.
+    fn force(
+        &mut self,
+        log: RecoveredLog,
+        restored: &Restored,
+        seats: &[Member],
+    ) -> Result<(RecoveredLog, Option<Position>), StartError> {
         let RecoveredLog { snapshot, hard_state: before, .. } = log;
         let conf_state = log.conf_state.clone();
         let own = self.metadata.node_id;
-        let Forced { kept, written, hard_state } =
+        let Forced { kept, written, hard_state, shared } =
             forced::force(log, restored.consistent_index, own, seats).map_err(StartError::of)?;
 
         let added: Result<Vec<LogEntry>, _> = written.iter().cloned().map(LogEntry::from_message).collect();
@@ -438,7 +446,7 @@ impl Log {
             if seats.is_empty() { "--force-new-cluster" } else { "kvorumutl recover" }
         );
         let entries = kept.into_iter().chain(written).collect();
-        Ok(RecoveredLog { hard_state, snapshot, conf_state, entries })
+        Ok((RecoveredLog { hard_state, snapshot, conf_state, entries }, Some(shared)))
     }
 
     /// The founders of the cluster, for a member whose first start was interrupted before its log had the first

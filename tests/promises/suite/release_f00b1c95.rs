@@ -52,6 +52,6 @@ async fn wait_behind_abandoned_key(url: &str) -> Outcome {
 
     let outcome = Lock::new(&session, "abandoned-lock").lock().await;
     assert_eq!(outcome.err().map(|error| error.kind()), Some(ErrorKind::AbandonedKey));
-    assert_eq!(client.get("abandoned-lock/").prefix().await?.count, 1);
+    assert_eq!(client.get("abandoned-lock/07318561208346120937").await?.count, 1);
     Ok(())
 }

@@ -96,6 +96,16 @@ pub struct History {
     /// Only in requests for votes: an index from which on all entries of the sender have the term of its last one.
     #[prost(uint64, optional, tag = "12")]
     pub last_term_index: ::core::option::Option<u64>,
+    /// If the history began with a forced new cluster: the last entry that it took over from the history before.
+    #[prost(uint64, optional, tag = "13")]
+    pub fork_index: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "14")]
+    pub fork_term: ::core::option::Option<u64>,
+    /// Only in the file: no later entry up to the commit index is a client's write.
+    #[prost(uint64, optional, tag = "15")]
+    pub last_write_index: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "16")]
+    pub last_write_term: ::core::option::Option<u64>,
 }
 /// A member has stored the committed entries up to an index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,4 +1,4 @@
-use kvorum_api::{HistoryName, Term, raftpb};
+use kvorum_api::{Fork, HistoryName, Term, raftpb};
 
 use super::*;
 use crate::survey::Witness;
@@ -276,4 +276,37 @@ fn the_voters_do_not_resume_beside_a_learner_with_newer_data() {
     let port = PeerPort { listened: LATE_CALLS_TIME, ..PeerPort::default() };
     let step = next_step(&standing(1, 2, 10, true), &cluster, &Survey(answers.into()), &port, &BTreeMap::new());
     assert_eq!(step, Step::Wait(Obstacle::NewerLearner(cluster.members[2].clone())));
+}
+
+#[test]
+fn a_learner_that_rejects_requests_is_not_given_up_like_a_silent_one() {
+    let learner = Member { is_learner: true, ..member(4) };
+    let mut listed = cluster();
+    listed.members.push(learner.clone());
+    let witness =
+        |id| Witness { cluster: listed.clone(), is_current: false, standing: Some(standing(id, 2, 40, true)) };
+    let survey = Survey([2, 3].map(|id| (member(id).peer_urls[0].clone(), witness(id))).into());
+    let port = PeerPort { listened: LATE_CALLS_TIME, ..PeerPort::default() };
+    let step = |answer| {
+        next_step(&standing(1, 2, 10, true), &listed, &survey, &port, &[(learner.peer_urls[0].clone(), answer)].into())
+    };
+
+    assert!(matches!(step(Answer::Silent), Step::Resume(_)));
+    let obstacle = Obstacle::Rejecting(learner.clone(), "alert".to_owned());
+    assert_eq!(step(Answer::Rejected("alert".to_owned())), Step::Wait(obstacle));
+}
+
+#[test]
+fn beside_a_recovered_cluster_only_a_write_after_its_fork_keeps_a_member_out() {
+    let at = |index, term| Position { index: LogIndex(index), term: Term(term) };
+    let fork = Fork { history: HistoryName(9), shared: at(20, 2) };
+    let recovered =
+        PeerMembers { members: vec![member(2)], history: Some(fork.history), fork: Some(fork), ..cluster() };
+    let witness = Witness { cluster: recovered, is_current: true, standing: Some(standing(2, 2, 24, false)) };
+    let survey = Survey([("http://m2:2380".to_owned(), witness)].into());
+
+    for (last_write, step) in [(at(20, 2), Step::Replace), (at(21, 2), Step::StayOut), (at(19, 3), Step::StayOut)] {
+        let own = Standing { last_write: Some(last_write), ..standing(1, 3, 30, true) };
+        assert_eq!(next_step(&own, &cluster(), &survey, &PeerPort::default(), &BTreeMap::new()), step);
+    }
 }

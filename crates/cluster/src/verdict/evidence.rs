@@ -352,6 +352,8 @@ pub struct Running {
     /// The member has served clients since it was started.
     pub has_served: bool,
     pub history: Option<HistoryName>,
+    /// No entry after this one is a client's write that is committed.
+    pub last_write: Position,
     /// This is the first run on these data: the member has founded its cluster, or was just restored.
     pub is_first_run: bool,
     /// The random number that the first leader after the bootstrap or restore drew; see

@@ -43,12 +43,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_api::raftpb::{self, MessageType};
-use kvorum_api::{HistoryName, LogIndex, MemberId, Position, Term};
+use kvorum_api::{Fork, HistoryName, LogIndex, MemberId, Position, Term};
 use kvorum_base::random::mix;
 use kvorum_store::{ReadError, Reader};
 use raft::ProgressState;
 
 use super::fences::{DataLoss, InvalidMessage, MessageError};
+use super::fork::{fork_in, last_write_in};
 use super::{Consensus, Role};
 use crate::bootstrap::BOOTSTRAP_TERM;
 use crate::limits::TERM_STARTS_MAX;
@@ -70,6 +71,8 @@ pub(super) struct KnownHistory {
     /// The id of the history. `None` in a member that joins, and in data of etcd or an earlier release, until a leader
     /// provides the name.
     name: Option<HistoryName>,
+    /// If the history began with a forced new cluster: the last entry that it took over; see [`fork`](super::fork).
+    shared_until: Option<Position>,
     /// For each member, the highest committed index that it is known to have stored. [`NO_ENTRY_STORED`] marks a
     /// founder of a restored cluster that has stored no entry of that cluster.
     confirmed: BTreeMap<MemberId, LogIndex>,
@@ -131,6 +134,7 @@ impl KnownHistory {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             name: None,
+            shared_until: None,
             confirmed: BTreeMap::new(),
             hearsay: BTreeMap::new(),
             terms: BTreeMap::new(),
@@ -185,7 +189,13 @@ impl KnownHistory {
             .iter()
             .map(|(member_id, index)| raftpb::Confirmation { member_id: Some(member_id.0), index: Some(index.0) });
         let terms = self.terms.iter().rev().take(terms).map(|(term, start)| start.to_row(*term));
-        raftpb::History { confirmations: confirmations.collect(), terms: terms.collect(), ..self.name_only() }
+        raftpb::History {
+            confirmations: confirmations.collect(),
+            terms: terms.collect(),
+            fork_index: self.shared_until.map(|shared| shared.index.0),
+            fork_term: self.shared_until.map(|shared| shared.term.0),
+            ..self.name_only()
+        }
     }
 }
 
@@ -211,15 +221,24 @@ impl Consensus {
         }
 
         self.history.name = stored.name.map(HistoryName);
+        self.history.shared_until = fork_in(stored).map(|fork| fork.shared);
+        self.last_write = last_write_in(stored, self.applied_position());
         self.history.confirmed = self.valid_confirmations(stored);
         self.history.add_terms(terms_in(stored));
         self.name_original_history();
         Ok(())
     }
 
-    /// Starts a history with a new random name. Called instead of [`Self::resume_history`] for `--force-new-cluster`.
-    pub fn begin_history(&mut self) {
+    /// Starts a history with a new random name. Called instead of [`Self::resume_history`] for a forced new cluster,
+    /// which has taken over the entries up to `shared`.
+    pub fn begin_history(&mut self, shared: Position) {
         self.history.name = Some(HistoryName(mix(self.history.seed)));
+        self.history.shared_until = Some(shared);
+    }
+
+    /// `None` unless this member knows that its history began with a forced new cluster.
+    pub fn fork(&self) -> Option<Fork> {
+        Some(Fork { history: self.history.name?, shared: self.history.shared_until? })
     }
 
     pub fn history_name(&self) -> Option<HistoryName> {
@@ -255,7 +274,14 @@ impl Consensus {
         // write different entries after the commit index.
         history.terms.retain(|start| LogIndex(start.index()) <= committed);
         let commit_term = self.term_of_entry(committed).map(|term| term.0);
-        raftpb::History { commit_index: Some(committed.0), commit_term, ..history }
+        let last_write = self.last_write_until(committed);
+        raftpb::History {
+            commit_index: Some(committed.0),
+            commit_term,
+            last_write_index: Some(last_write.index.0),
+            last_write_term: Some(last_write.term.0),
+            ..history
+        }
     }
 
     /// Called at each tick. Forgets how far removed members had stored the log and, on the leader, records how far each
@@ -551,6 +577,8 @@ impl Consensus {
 
         if is_believed {
             self.take_name(message, sender_history);
+            let fork = fork_in(sender_history).filter(|fork| Some(fork.history) == self.history.name);
+            self.history.shared_until = self.history.shared_until.or(fork.map(|fork| fork.shared));
         }
         if sender_history.unverified() {
             return;

@@ -269,6 +269,7 @@ impl Consensus {
         self.raw.on_persist_ready(last);
         if let Some(index) = snapshot_index {
             self.applied = index;
+            self.last_write = self.applied_position();
             self.raw.advance_apply_to(index.0);
         }
     }

@@ -125,7 +125,7 @@ impl PeerEvents for Recorder {
         self.change(|notes| notes.snapshots_sent.push((member_id.0, ok)));
     }
 
-    fn removed_by_peer(&self, sender: MemberId) {
+    fn removed_by_peer(&self, sender: MemberId, _fork: Option<kvorum_api::Fork>) {
         self.change(|notes| notes.removed_by_peer = Some(sender.0));
     }
 }

@@ -1,7 +1,7 @@
 //! Admits proposals, and queues them while there is no live leader. Each proposal goes to consensus once, and again
 //! only if it is certainly lost. Only this module and `changes` answer [`NotExecuted`].
 
-use kvorum_api::{LogIndex, MemberId, Term, raftpb};
+use kvorum_api::{Fork, LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::Role;
 
@@ -27,6 +27,17 @@ pub(super) struct Admission<W> {
     oldest_term: Term,
     /// This member is stopping or was removed, so it refuses all proposals.
     pub(super) is_closed: bool,
+}
+
+/// What a peer's notice of a removal means for this member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RemovalNotice {
+    /// The notice is about a member whose message this one has forwarded.
+    OtherMember,
+    /// This member must stop.
+    Removed,
+    /// The notice is from a forced new cluster that lacks writes of clients which this member has. The member goes on.
+    SplitBrain(Fork),
 }
 
 impl<W> Default for Admission<W> {
@@ -106,19 +117,23 @@ impl<W> Raft<W> {
         is_changing_leader || self.held_requests() > 0
     }
 
-    /// Handles a peer's notice that `sender`, the sender of a message, was removed from the cluster. Returns whether
-    /// `sender` is this member, which must then stop. `sender` can be another member, because this member also forwards
-    /// the messages of others.
-    pub fn handle_removal_notice(&mut self, sender: MemberId) -> bool {
+    /// Handles a peer's notice that `sender`, the sender of a message, was removed from the cluster. `sender` can be
+    /// another member, because this member also forwards the messages of others. `fork` is that of the peer's history.
+    pub fn handle_removal_notice(&mut self, sender: MemberId, fork: Option<Fork>) -> RemovalNotice {
+        if let Some(fork) = fork.filter(|fork| self.consensus.has_writes_beyond(*fork)) {
+            return RemovalNotice::SplitBrain(fork);
+        }
+
         self.admission.forwarded.drop_from(sender);
         self.drop_changes_from(sender);
-        let is_own = sender == self.consensus.id();
-        if is_own {
-            // Refuse writes at once: the members that a forced new cluster has left behind may form a majority, and
-            // could commit writes until they stop.
-            self.refuse_proposals();
+        if sender != self.consensus.id() {
+            return RemovalNotice::OtherMember;
         }
-        is_own
+
+        // Refuse writes at once: the members that a forced new cluster has left behind may form a majority, and could
+        // commit writes until they stop.
+        self.refuse_proposals();
+        RemovalNotice::Removed
     }
 
     /// Whether this member may give proposals to consensus now.

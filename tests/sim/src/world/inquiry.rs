@@ -77,6 +77,7 @@ impl World {
         let running = verdict::Running {
             has_leader: consensus.leader().is_some(),
             history: consensus.history_name(),
+            last_write: consensus.last_write(),
             first_election: consensus.first_election(),
             knows_all_members: running.raft.is_linearized(running.reader.applied_index()),
             ..verdict::Running::default()

@@ -16,6 +16,7 @@ use super::waiters::Purpose;
 use super::{Event, Step, World};
 use crate::bug::Bug;
 use kvorum_history::Violation;
+use kvorum_replica::RemovalNotice;
 
 const VOTERS_MAX: usize = 7;
 
@@ -171,7 +172,8 @@ impl World {
         let own = self.machines[machine].id;
         self.count(if member_id == own { "refusal of a removed member" } else { "refusal of a forwarded request" });
         let member_id = if self.has(Bug::AnyRemovalNoticeBelieved) { own } else { member_id };
-        if self.running(machine).raft.handle_removal_notice(member_id) { self.stop_as_removed(machine) } else { Ok(()) }
+        let notice = self.running(machine).raft.handle_removal_notice(member_id, None);
+        if notice == RemovalNotice::Removed { self.stop_as_removed(machine) } else { Ok(()) }
     }
 
     /// Acts on the members in a machine's store: closes the streams of removed peers, which then dial again, and stops

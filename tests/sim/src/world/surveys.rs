@@ -46,6 +46,7 @@ impl World {
             cluster_id: CLUSTER_ID,
             members: running.reader.members().members.values().cloned().collect(),
             history: consensus.history_name(),
+            fork: consensus.fork(),
             first_election: consensus.first_election(),
             log_holders: consensus.log_holders(),
         };
