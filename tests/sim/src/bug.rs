@@ -111,10 +111,14 @@ pub enum Bug {
     OlderCopiesVoteFreely,
     /// A member with an empty disk believes voters that lag behind when they say that it has never run.
     LaggingWitnessBelieved,
+    /// `kvorumutl recover` takes a member that rejects its requests for a silent one.
+    RejectionCountsAsSilence,
+    /// A member with later writes of clients obeys its removal by a recovered member.
+    SplitBrainGivesWay,
 }
 
 impl Bug {
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 55] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -168,6 +172,8 @@ impl Bug {
         Self::SilentVoterIgnored,
         Self::OlderCopiesVoteFreely,
         Self::LaggingWitnessBelieved,
+        Self::RejectionCountsAsSilence,
+        Self::SplitBrainGivesWay,
     ];
 
     /// Whether the bug shows only in runs with repairs.

@@ -57,6 +57,8 @@ pub enum Ending {
     OlderCopies,
     OnlyGoodCopy,
     UnpublishedVoter,
+    /// An operator runs `kvorumutl recover`.
+    LostMajority,
 }
 
 /// How fast disks and network are without a fault.
@@ -150,6 +152,7 @@ impl Options {
 
     pub fn ending(&self) -> Ending {
         match mix(self.seed ^ 0x4e9a) % 100 {
+            _ if mix(self.seed ^ 0x4ec0) % 100 < 15 => Ending::LostMajority,
             0..50 => Ending::BadDisks,
             50..78 => Ending::OlderCopies,
             78..88 => Ending::OnlyGoodCopy,

@@ -17,6 +17,7 @@ mod inquiry_state;
 mod lease_lives;
 mod leases;
 mod lost_disks;
+mod lost_majority;
 mod machine;
 mod membership;
 mod messages;
@@ -123,6 +124,7 @@ struct World {
     rollback: Option<rollbacks::Rollback>,
     bad_disk: Option<bad_disks::BadDisk>,
     repairs: repairs::Repairs,
+    recovery: Option<lost_majority::Recovery>,
     /// Its store did not begin empty, which the checkers of what clients saw assume.
     is_restored: bool,
     /// By the position of the machine in whose place each runs.
@@ -188,6 +190,7 @@ impl World {
             rollback: None,
             bad_disk: None,
             repairs: repairs::Repairs::default(),
+            recovery: None,
             is_restored: false,
             strangers: BTreeMap::new(),
             blank_founder: None,

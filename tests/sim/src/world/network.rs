@@ -39,6 +39,8 @@ impl Codec {
 pub struct Link {
     /// Messages are lost.
     pub cut_until: u64,
+    /// The link is cut because its ends reject each other's certificates, so a question shows whether a process runs.
+    pub rejects: bool,
     /// Messages wait, and arrive afterwards.
     pub stalled_until: u64,
     /// Messages are posted.

@@ -110,9 +110,7 @@ impl World {
         let (mut lists, mut survey) = (BTreeMap::new(), Survey::default());
         for (peer, answer) in answers {
             let url = self.host(peer).peer_url();
-            let is_port_open = self.host(peer).inquiry.is_some() && !self.network.is_blocked(now, machine, peer);
-            let missing =
-                PeerAnswer { list: if is_port_open { Answer::Starting } else { Answer::Silent }, witness: None };
+            let missing = PeerAnswer { list: self.sign_of_life(machine, peer), witness: None };
             let PeerAnswer { list, witness } = self.plant_in_answer(peer, answer.unwrap_or(missing));
             survey.0.extend(witness.filter(|_| questions.survey.contains(&url)).map(|witness| (url.clone(), witness)));
             lists.extend(questions.lists.contains(&url).then_some((url, list)));
@@ -121,8 +119,24 @@ impl World {
         Some(Heard { lists, survey, port: self.peer_port(machine), reached_as })
     }
 
+    /// What a question of `machine` shows about `peer` if no answer comes back.
+    fn sign_of_life(&mut self, machine: usize, peer: usize) -> Answer {
+        if self.host(peer).inquiry.is_none() {
+            Answer::Silent
+        } else if self.network.link(machine, peer).rejects {
+            Answer::Rejected("tls: bad certificate".to_owned())
+        } else if self.network.is_blocked(self.now, machine, peer) {
+            Answer::Silent
+        } else {
+            Answer::Starting
+        }
+    }
+
     fn plant_in_answer(&self, peer: usize, answer: PeerAnswer) -> PeerAnswer {
         match answer {
+            PeerAnswer { list: Answer::Rejected(_), .. } if self.has(Bug::RejectionCountsAsSilence) => {
+                PeerAnswer { list: Answer::Silent, witness: None }
+            }
             PeerAnswer { list: Answer::Silent, .. } if self.has(Bug::SilenceCountsAsEmpty) => {
                 PeerAnswer { list: Answer::Empty, witness: None }
             }

@@ -58,6 +58,7 @@ impl World {
             Ending::OlderCopies => self.run_with_older_copies(),
             Ending::BadDisks => self.run_with_bad_disks(),
             Ending::OnlyGoodCopy => self.run_with_only_good_copy(),
+            Ending::LostMajority => self.run_with_lost_majority(),
             Ending::UnpublishedVoter => self.run_with_unpublished_voter(),
         }
     }
@@ -81,7 +82,8 @@ impl World {
     pub(super) fn make_change(&mut self, machine: usize, change: &Change) -> Result<(), Violation> {
         self.trace("start changes files", machine, 0);
         match change {
-            Change::NoteCluster | Change::KeepCopy { .. } | Change::Reply(..) => {}
+            Change::NoteCluster | Change::KeepCopy { .. } => {}
+            Change::Reply(..) => self.end_refused_recovery(),
             _ if self.repairs.only_good_copy == Some(machine) => {
                 let text = format!("member {:x} gives up its files: {change:?}", self.machines[machine].id);
                 return Err(Violation::new("the only good copy stays", text));

@@ -169,6 +169,7 @@ impl World {
                     self.wait_in_start(machine, pause.as_millis() as u64, reason);
                     return Ok(());
                 }
+                Action::Run(Permit::Recover(_)) => return self.recover(machine),
                 Action::Run(permit) => return self.run_with_permit(machine, permit),
                 Action::Exit(exit) => return self.exit_from_start(machine, &exit),
             };
@@ -185,12 +186,23 @@ impl World {
         let read = reading::read(&host.files(), &settings, &mut database, with_contents, self.unix_seconds());
 
         let mut reading = read.expect("only calls that change a simulated disk fail");
+        // The simulated files have no locks, by which a member would see that the tool waits.
+        let recovery = self.recovery.as_ref().filter(|recovery| recovery.survivor == machine);
+        reading.notes.recover_request = recovery.and_then(|recovery| recovery.request);
         if let Some(Contents::Damaged(damage)) = &mut reading.contents
             && self.has(Bug::NewerDataGivenUp)
         {
             damage.origin.standing = None;
         }
         reading
+    }
+
+    /// The log of a machine whose start has found its disk sound.
+    pub(super) fn judged_log(&self, machine: usize) -> JudgedLog {
+        let host = &self.machines[machine];
+        let mut database = SimulatedDatabase { machine: host, bug: None, judged: None };
+        database.examine(&host.settings(&self.options)).expect("the disk is sound");
+        database.judged.expect("the disk has a log")
     }
 
     /// A founder's plan follows from its flags. Any other member takes its id from the first peer that answers.

@@ -102,4 +102,6 @@ planted! {
     a_newest_copy_that_is_chosen_while_a_voter_is_silent => SilentVoterIgnored, "the newest copy is chosen";
     older_copies_that_elect_one_of_their_own => OlderCopiesVoteFreely, "committed entries are kept";
     an_empty_voter_that_believes_a_lagging_one => LaggingWitnessBelieved, "no write depends on a lost disk";
+    a_recovery_beside_members_that_reject_it => RejectionCountsAsSilence, "only silent members are given up";
+    later_writes_that_give_way_to_a_recovery => SplitBrainGivesWay, "later writes stay";
 }

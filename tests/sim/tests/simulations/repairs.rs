@@ -8,7 +8,7 @@ use kvorum_sim::{Options, run};
 #[ignore = "long"]
 fn members_that_have_lost_data_return_and_break_no_guarantee() {
     let mut seen = BTreeSet::new();
-    for seed in 9_000..9_110 {
+    for seed in 9_000..9_140 {
         let options = Options::from_seed(seed).with_repairs();
         let report = run(&options);
         if let Some(violation) = &report.violation {
@@ -34,6 +34,9 @@ fn members_that_have_lost_data_return_and_break_no_guarantee() {
         "older copies resumed",
         "empty voter waits",
         "empty voter joins",
+        "recovered",
+        "recovery refused",
+        "split brain",
     ] {
         assert!(seen.contains(what), "too rare: {what}; the runs had {seen:?}");
     }
