@@ -2,6 +2,7 @@
 
 mod late_founder;
 mod lost_majority;
+mod split_brain;
 mod two_faults;
 mod unpublished;
 mod waits;

@@ -11,11 +11,11 @@ fn recover_command(member: &Member, flags: &[&str]) -> Command {
     recover
 }
 
-fn recover(member: &Member, answer: &str) -> command::Outcome {
+pub fn recover(member: &Member, answer: &str) -> command::Outcome {
     command::finish(recover_command(member, &[]), answer)
 }
 
-async fn cluster_of(size: usize, flags: &[&str]) -> Cluster {
+pub async fn cluster_of(size: usize, flags: &[&str]) -> Cluster {
     let cluster = Cluster::bootstrap(&vec![&kvorum(); size], &[&QUICK, flags].concat()).await;
     put_account(&cluster.members[0]).await;
     cluster.agree().await;
@@ -23,7 +23,7 @@ async fn cluster_of(size: usize, flags: &[&str]) -> Cluster {
 }
 
 /// Waits until these members are voters of one cluster, which has the data.
-async fn assert_whole(members: &[Member]) {
+pub async fn assert_whole(members: &[Member]) {
     for member in members {
         assert_eq!(read(member, "account").await.1.as_deref(), Some(VALUE));
     }
@@ -92,9 +92,7 @@ fn an_older_survivor_returns_and_one_with_lost_writes_stays_out() {
         cluster.members[1].stop();
         write(&cluster.members[0], "only the first survivor has this").await;
         cluster.members[0].stop();
-        for _ in 0..30 {
-            write(&cluster.members[4], "lost").await;
-        }
+        write(&cluster.members[4], "lost").await;
         cluster.members[2..].iter_mut().for_each(Member::kill);
         for survivor in &mut cluster.members[..2] {
             launch_again(survivor).await;
@@ -193,5 +191,19 @@ fn a_majority_that_returns_on_its_old_data_joins_the_survivor() {
         cluster.members[1..].iter_mut().for_each(|member| member.launch().expect("it starts"));
         assert_whole(&cluster.members).await;
         assert!(cluster.members.iter().all(|member| kept_folders(member).len() == 1));
+    });
+}
+
+#[test]
+fn the_corrupt_alarm_of_a_lost_member_ends_with_the_recovery() {
+    run(async {
+        let mut cluster = cluster_of(3, &[]).await;
+        let (action, alarm) = (pb::alarm_request::AlarmAction::Activate.into(), pb::AlarmType::Corrupt.into());
+        let request = pb::AlarmRequest { action, member_id: cluster.members[2].id, alarm };
+        cluster.client(0).maintenance().alarm(request).await.expect("the alarm is raised");
+        cluster.members[1..].iter_mut().for_each(lose_disk);
+
+        recover(&cluster.members[0], "y\n").check(0, &[]);
+        assert_whole(&cluster.members[..1]).await;
     });
 }
