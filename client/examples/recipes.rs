@@ -77,9 +77,10 @@ async fn survive_a_loss(client: &Client) -> Result<()> {
     }
     sessions.close().await?;
 
-    // A program that restarts can store the id of its lease, and regain its locks with it.
+    // A program that restarts can store the id of its lease, and regain its locks once the earlier process has ended.
     let lease = Session::new(client, TTL_SECONDS).await?.orphan();
     let resumed = Session::from_lease(client, lease).await?;
+    resumed.regain().await?;
     RwLock::new(&resumed, "example/lock").read().await?.unlock().await?;
     resumed.close().await
 }

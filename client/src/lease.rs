@@ -64,6 +64,7 @@ use crate::{runtime, streaming};
 
 pub use guard::{Hold, LeaseGuard};
 pub(crate) use liveness::Liveness;
+pub(crate) use other_renewers::{OtherRenewers, Verdict};
 pub(crate) use own_keys::OwnKeys;
 use task::{Answers, Command, KeepAliveProtocol, Renewal};
 

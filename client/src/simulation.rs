@@ -15,6 +15,7 @@ mod overload;
 mod restarts;
 mod sessions;
 mod store;
+mod take_overs;
 mod watches;
 
 use std::ops::Range;

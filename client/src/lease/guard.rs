@@ -76,7 +76,7 @@ impl IntoFuture for Hold {
                 ttl = seconds(renewed.ttl);
                 header = renewed.header;
             }
-            Ok(LeaseGuard::new(lease, id, sent + ttl, header.unwrap_or_default(), self.revoke_on_drop))
+            Ok(LeaseGuard::new(lease, id, sent, ttl, header.unwrap_or_default(), self.revoke_on_drop))
         })
     }
 }
@@ -86,6 +86,7 @@ impl IntoFuture for Hold {
 pub struct LeaseGuard {
     lease: Lease,
     id: LeaseId,
+    ttl: Duration,
     liveness: Liveness,
     keys: OwnKeys,
     others: OtherRenewers,
@@ -99,7 +100,15 @@ pub struct LeaseGuard {
 debug_fields!(LeaseGuard: id, liveness);
 
 impl LeaseGuard {
-    fn new(lease: Lease, id: LeaseId, until: Instant, granted: ResponseHeader, revoke_on_drop: bool) -> Self {
+    fn new(
+        lease: Lease,
+        id: LeaseId,
+        sent: Instant,
+        ttl: Duration,
+        granted: ResponseHeader,
+        revoke_on_drop: bool,
+    ) -> Self {
+        let until = sent + ttl;
         let liveness = Liveness::until(until);
         let keep_alive = lease.keep_alive_from(id, until);
         let keys = OwnKeys::default();
@@ -109,7 +118,7 @@ impl LeaseGuard {
             RenewalTracker::new(liveness.clone(), keep_alive, lease.clone(), keys.clone(), others.clone(), granted)
                 .run();
         tracker.spawn_on(tracking, lease.connection.runtime());
-        Self { lease, id, liveness, keys, others, start_revision: granted.revision, tracker, revoke_on_drop }
+        Self { lease, id, ttl, liveness, keys, others, start_revision: granted.revision, tracker, revoke_on_drop }
     }
 
     pub(crate) fn liveness(&self) -> &Liveness {
@@ -124,9 +133,12 @@ impl LeaseGuard {
         self.start_revision
     }
 
-    /// Completes once nobody else seems to renew the lease; see [`OtherRenewers`].
-    pub(crate) async fn until_sole_renewer(&self) {
-        self.others.until_absent().await;
+    pub(crate) fn ttl(&self) -> Duration {
+        self.ttl
+    }
+
+    pub(crate) fn other_renewers(&self) -> &OtherRenewers {
+        &self.others
     }
 
     /// The id of the lease.

@@ -126,7 +126,6 @@ impl RenewalTracker {
 
     pub async fn run(mut self) {
         let mut check = std::pin::pin!(Fuse::terminated());
-        let id = self.keep_alive.id();
         let mut sample = std::pin::pin!(Fuse::terminated());
         loop {
             let until = self.liveness.0.borrow().until;
@@ -141,20 +140,27 @@ impl RenewalTracker {
                     self.keep_alive.renew_now();
                     continue;
                 }
+                () = self.others.asked() => {
+                    self.keep_alive.renew_now();
+                    continue;
+                }
             };
 
-            let ttl_seconds = renewal.as_ref().map_or(0, |renewal| renewal.response.ttl);
-            match renewal.and_then(|renewal| self.record(&renewal)) {
+            let renewal = match renewal {
+                Ok(renewal) => renewal,
+                Err(end) => return self.liveness.end(end),
+            };
+            match self.record(&renewal) {
                 Err(end) => return self.liveness.end(end),
                 Ok(Some(next)) => check.set(next.proves_restore().fuse()),
                 Ok(None) => {}
             }
-            if let Some(next) = self.others.next_sample(ttl_seconds) {
-                if next.is_last {
-                    let third = Duration::from_secs(ttl_seconds.unsigned_abs()) / 3;
-                    self.keep_alive.postpone_renewal(self.liveness.0.borrow().until - third);
-                }
-                sample.set(self.others.clone().take_sample(self.lease.clone(), id, ttl_seconds, next).fuse());
+
+            // An unfinished sample would take this renewal for somebody else's.
+            sample.set(Fuse::terminated());
+            if let Some(next) = self.others.next_sample(&renewal) {
+                self.keep_alive.postpone_renewal(next.renewal_due);
+                sample.set(self.others.clone().take_sample(self.lease.clone(), next).fuse());
             }
         }
     }

@@ -1,84 +1,214 @@
-//! Finds out whether anybody else renews a held lease.
+//! Finds out whether anybody else renews a held lease, without letting that lease expire.
 //!
 //! The server does not say who renews a lease. So the holder reads the remaining time a while after its own renewal,
-//! and then renews again. That *sample* shows a renewal by anybody else in between.
+//! and then renews again. That *sample* shows a renewal by anybody else in between. A new leader, or one that makes up
+//! for a stall, extends the lease, which can only spoil a sample.
 //!
-//! Most samples are shorter than the usual time between renewals, so they delay none. But they miss a renewal that
-//! coincides with the holder's own, and another renewer can stay in step with them. So the last sample lasts half a
-//! TTL, in which every running client renews.
+//! Silent samples in a row must cover two TTLs. A client that has had no renewal confirmed for one TTL counts its lease
+//! as lost, so a holder that was paused for that long has given up its locks.
 //!
-//! The result is only very likely true. Nothing that must be exclusive may rely on it.
+//! A sample misses a renewal within a round trip of the holder's own. Two rules keep a running client from hiding there:
+//!
+//! - The last sample lasts more than half a TTL, in which every running client renews. It delays one renewal.
+//! - The other samples are short, and have random lengths. So two processes that both take samples do not stay in
+//!   step, and do not reach their last samples together.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until};
 
 use super::Lease;
+use super::task::Renewal;
 use crate::backoff::jittered_by;
-use crate::response::LeaseId;
+use crate::response::{Header as _, LeaseId};
 
-/// Samples in a row must cover this many TTLs. Clients renew three times in each.
-const QUIET_TTLS: i64 = 2;
-
-/// The server rounds the remaining time down to whole seconds, so a shorter sample shows nothing.
+/// The server rounds the remaining time down to whole seconds, so a shorter sample shows nothing. Neither does any
+/// sample of a lease with a TTL of one second.
 const SAMPLE_MIN: Duration = Duration::from_secs(1);
 
-/// A sample lasts about this much longer than whole seconds. For as long after its beginning, renewals go unseen.
-const SAMPLE_EXCESS: Duration = Duration::from_millis(20);
+/// The lengths of short samples vary by at least this much, even if they then outlast a third of the TTL.
+const SAMPLE_SPREAD_MIN: Duration = Duration::from_millis(200);
 
-/// How many seconds of samples in a row have shown no other renewer. A lease's guard shares this value with
-/// the task that tracks the renewals.
+/// The last sample outlasts half a TTL by this much. Go's client looks for due renewals only twice a second, so it
+/// renews a lease of two or three seconds after half of its TTL.
+const LAST_SAMPLE_EXCESS: Duration = Duration::from_millis(250);
+
+/// The short samples cover at least this time, so that even the shortest leases get several of them.
+const SHORT_SAMPLES_MIN: Duration = Duration::from_secs(5);
+
+/// A sample needs a round trip of at most the TTL divided by this number. On a slower link it would miss too much, and
+/// a delayed renewal would put the lease at risk.
+const ROUND_TRIP_DIVISOR: u32 = 20;
+
+/// The TTL divided by this number allows for late timers and slow reads.
+const TOLERANCE_DIVISOR: u32 = 100;
+
+/// A server's clock may be slower than ours by one part in this number. NTP changes a clock's rate by half of that.
+const CLOCK_ERROR_DIVISOR: u32 = 1_000;
+
+/// What the samples have shown. A lease's guard shares this value with the task that tracks the renewals, which takes
+/// samples only while somebody waits for a [`Verdict`].
 #[derive(Clone, Default)]
-pub struct OtherRenewers(watch::Sender<Quiet>);
-
-#[derive(Clone, Copy, Default)]
-struct Quiet {
-    seconds: i64,
-    is_absent: bool,
+pub struct OtherRenewers {
+    /// Receivers are notified only of verdicts.
+    findings: watch::Sender<Findings>,
+    asked: Arc<Notify>,
 }
 
+#[derive(Clone, Copy, Default)]
+struct Findings {
+    /// The time that the latest silent samples in a row cover.
+    silence: Duration,
+    /// Set by the verdict [`Verdict::Absent`]: when another renewer would next be due, so that the verdict is outdated.
+    absent_until: Option<Instant>,
+}
+
+/// Whether anybody else renews the lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Nobody else has renewed the lease for two TTLs.
+    Absent,
+    /// Somebody else has renewed the lease, or samples cannot show it.
+    Possible,
+}
+
+/// The plan of one sample, which begins with a confirmed renewal.
 pub(super) struct Sample {
-    length: Duration,
-    /// The sample decides. It ends only after the holder's next renewal would be due.
-    pub is_last: bool,
+    id: LeaseId,
+    ttl: Duration,
+    raft_term: u64,
+    start: Instant,
+    end: Instant,
+    is_last: bool,
+    /// The next renewal must wait until this time, unless the sample is complete earlier. It leaves a third of the TTL.
+    pub renewal_due: Instant,
+}
+
+/// What one read of the remaining time shows.
+#[derive(PartialEq, Eq)]
+enum Reading {
+    Silent,
+    Renewed,
+    /// The read has failed, or comes from another leader than the renewal.
+    Void,
 }
 
 impl OtherRenewers {
-    /// Completes once nobody else has renewed the lease for two to three TTLs. With a TTL of three seconds or less,
-    /// that cannot be seen, and this never completes.
-    pub async fn until_absent(&self) {
-        // Without another caller no samples were taken, so an earlier absence says nothing about the time since.
-        if self.0.receiver_count() == 0 {
-            self.0.send_replace(Quiet::default());
-        }
-        // This fails only without a sender, and `self` is one.
-        drop(self.0.subscribe().wait_for(|quiet| quiet.is_absent).await);
+    /// Waits for the next verdict.
+    pub async fn next_verdict(&self) -> Verdict {
+        next_verdict(&mut self.subscribe()).await
     }
 
-    /// The sample that begins with a confirmed renewal; `None` if nobody asks, or the TTL is too short.
-    pub(super) fn next_sample(&self, ttl_seconds: i64) -> Option<Sample> {
-        let room = (Duration::from_secs(ttl_seconds.unsigned_abs()) / 3).saturating_sub(SAMPLE_MIN);
-        (self.0.receiver_count() > 0 && !room.is_zero()).then(|| {
-            let is_last = self.0.borrow().seconds + ttl_seconds / 2 >= QUIET_TTLS * ttl_seconds;
-            let short = SAMPLE_MIN + jittered_by(room / 4, 1.0);
-            let seconds = if is_last { ttl_seconds.unsigned_abs() / 2 } else { short.as_secs() };
-            Sample { length: Duration::from_secs(seconds) + jittered_by(SAMPLE_EXCESS, 0.5), is_last }
-        })
+    /// Waits for the next verdict [`Verdict::Absent`], which takes two to three TTLs.
+    pub async fn until_absent(&self) {
+        let mut findings = self.subscribe();
+        while next_verdict(&mut findings).await != Verdict::Absent {}
+    }
+
+    /// Whether the latest verdict is [`Verdict::Absent`], and is not outdated.
+    pub fn are_absent(&self) -> bool {
+        self.findings.borrow().absent_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    fn subscribe(&self) -> watch::Receiver<Findings> {
+        let is_first = self.findings.receiver_count() == 0;
+        let findings = self.findings.subscribe();
+        if is_first {
+            // No samples were taken lately, so an earlier silence says nothing about the time since.
+            self.set_silence(Duration::ZERO);
+            self.asked.notify_one();
+        }
+        findings
+    }
+
+    /// Completes when samples must begin.
+    pub(super) async fn asked(&self) {
+        self.asked.notified().await;
+    }
+
+    /// The sample that begins with a renewal that was just confirmed; `None` if nobody asks, or it would show nothing.
+    pub(super) fn next_sample(&self, renewal: &Renewal) -> Option<Sample> {
+        if self.findings.receiver_count() == 0 {
+            return None;
+        }
+
+        let start = Instant::now();
+        let ttl = Duration::from_secs(renewal.response.ttl.unsigned_abs());
+        let round_trip = (start + ttl).saturating_duration_since(renewal.until);
+        if ttl <= SAMPLE_MIN || round_trip > ttl / ROUND_TRIP_DIVISOR {
+            self.findings.send_replace(Findings::default());
+            return None;
+        }
+
+        let is_last = self.findings.borrow().silence >= SHORT_SAMPLES_MIN.max(ttl + ttl / 2);
+        let spread = (ttl / 3).saturating_sub(SAMPLE_MIN).max(SAMPLE_SPREAD_MIN);
+        let length = if is_last { ttl / 2 + LAST_SAMPLE_EXCESS } else { SAMPLE_MIN + jittered_by(spread / 2, 1.0) };
+
+        // The last read must reach the server before the next renewal does.
+        let tolerance = ttl / TOLERANCE_DIVISOR;
+        let renewal_due_max = renewal.until - ttl / 3;
+        let end = (start + length).min(renewal_due_max - tolerance);
+        let renewal_due = (end + 2 * (round_trip + tolerance)).min(renewal_due_max);
+        let (id, raft_term) = (LeaseId(renewal.response.id), renewal.response.header().raft_term);
+        Some(Sample { id, ttl, raft_term, start, end, is_last, renewal_due })
     }
 
     /// Lets a sample pass, and records whether anybody else has renewed the lease.
-    pub(super) async fn take_sample(self, lease: Lease, id: LeaseId, ttl_seconds: i64, sample: Sample) {
-        let Sample { length, is_last } = sample;
-        sleep(length).await;
-        let seconds = i64::try_from(length.as_secs()).unwrap_or(i64::MAX);
-        let is_quiet = lease.time_to_live(id).await.is_ok_and(|left| (0..ttl_seconds - seconds).contains(&left.ttl));
-        self.0.send_modify(|quiet| {
-            *quiet = if is_quiet {
-                Quiet { seconds: quiet.seconds + seconds, is_absent: is_last }
-            } else {
-                Quiet::default()
-            };
+    pub(super) async fn take_sample(self, lease: Lease, sample: Sample) {
+        let length = sample.end - sample.start;
+        match sample.take(&lease).await {
+            Reading::Silent if sample.is_last => {
+                let absent_until = Some(Instant::now() + sample.ttl / 3);
+                self.findings.send_replace(Findings { silence: Duration::ZERO, absent_until });
+            }
+            Reading::Silent => {
+                let silence = self.findings.borrow().silence;
+                self.set_silence(silence + length);
+            }
+            Reading::Renewed => drop(self.findings.send_replace(Findings::default())),
+            Reading::Void => self.set_silence(Duration::ZERO),
+        }
+    }
+
+    fn set_silence(&self, silence: Duration) {
+        self.findings.send_if_modified(|findings| {
+            findings.silence = silence;
+            false
         });
+    }
+}
+
+async fn next_verdict(findings: &mut watch::Receiver<Findings>) -> Verdict {
+    findings.changed().await.expect("the caller has a sender");
+    if findings.borrow_and_update().absent_until.is_some() { Verdict::Absent } else { Verdict::Possible }
+}
+
+impl Sample {
+    /// Reads twice, because of the server's rounding. For a sample of 2.7 s, the read after 2 s shows a renewal up to
+    /// then, and the read at the end shows a later one.
+    async fn take(&self, lease: &Lease) -> Reading {
+        let whole_seconds = Duration::from_secs((self.end - self.start).as_secs());
+        let clock_error = (whole_seconds / CLOCK_ERROR_DIVISOR).min(self.end - self.start - whole_seconds);
+        sleep_until(self.start + whole_seconds + clock_error).await;
+        let first = self.read(lease, whole_seconds).await;
+        if first != Reading::Silent || Instant::now() >= self.end {
+            return first;
+        }
+
+        sleep_until(self.end).await;
+        self.read(lease, whole_seconds).await
+    }
+
+    /// Reads whether the lease has had no renewal for the time `silence`.
+    async fn read(&self, lease: &Lease, silence: Duration) -> Reading {
+        let Ok(read) = lease.time_to_live(self.id).await else { return Reading::Void };
+        // A deposed leader misses renewals, and a new leader may count from a checkpoint.
+        match u64::try_from(read.ttl).ok().filter(|_| read.header().raft_term == self.raft_term) {
+            Some(remaining) if Duration::from_secs(remaining) + silence < self.ttl => Reading::Silent,
+            Some(_) => Reading::Renewed,
+            None => Reading::Void,
+        }
     }
 }

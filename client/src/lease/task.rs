@@ -42,7 +42,7 @@ pub enum Command {
     Keep { number: u64, id: i64, buffer: Answers, until: Instant },
     /// Renew this lease now, although it is not due.
     Renew(i64),
-    /// Make the next renewal of this lease due only at this time.
+    /// Make the next renewal of this lease due no earlier than at this time.
     Postpone { id: i64, due: Instant },
     /// Stop the keep-alive with this number.
     Drop(u64),
@@ -142,7 +142,7 @@ impl StreamProtocol for KeepAliveProtocol {
             }
             Command::Renew(id) => self.renew(id),
             Command::Postpone { id, due } => {
-                let Some(entry) = self.entries.get_mut(&id) else { return };
+                let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.due < due) else { return };
                 entry.due = due;
                 self.times.push(Reverse((due, id)));
             }

@@ -42,6 +42,11 @@ impl Request {
         let (prefix, competitors) = (prefix.to_owned(), prefix.to_owned());
         Self { prefix, is_shared: false, value: Bytes::new(), competitors, other_prefix: None, waits: true }
     }
+
+    /// The prefixes of all keys of the request's recipe.
+    pub fn prefixes(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.prefix).chain(&self.other_prefix)
+    }
 }
 
 /// The outcome of a [`Request`]: a key that was created, or that the session already had.

@@ -33,6 +33,7 @@ pub struct Entry<'a> {
 impl<'a> Entry<'a> {
     /// Joins the queue (`concurrency/mutex.go`, `tryAcquire`).
     pub(super) async fn join(session: SessionRef<'a>, client: &Client, request: Request) -> Result<Self> {
+        session.take_over().start(client, session.guard(), &request);
         let (claim, created) = while_alive(&session, session.keepers().claim(client, request)).await?;
         Ok(Self { deletion_watch: OnceLock::new(), client: client.clone(), claim, created, session })
     }
@@ -203,7 +204,7 @@ impl HeldKey {
 
 /// Runs `work`, but fails as soon as the session is lost. That holds even if the server still has the lease, since
 /// nothing renews it.
-async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>) -> Result<T> {
+pub async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
         biased;
         end = session.lost() => Err(end.into()),

@@ -5,9 +5,9 @@
 //! first campaign continues with the older key, and leads at once. The other key is a *leftover*: a second campaign may
 //! continue with it, and otherwise it is deleted when the first campaign ends.
 //!
-//! Only a session that has taken its lease over inherits keys. A session on the caller's lease may share it with a
-//! process that is merely paused, and would share that process's fencing token. Such a session touches no key of
-//! another process ([`super::abandoned`]). No session inherits a key of its own process ([`super::key_names`]).
+//! An heir shares the fencing token of the earlier process. So locks and elections inherit keys only after
+//! `Session::regain`, with which the program states that the process has ended; [`super::take_over`] serves the others.
+//! No session inherits a key of its own process ([`super::key_names`]).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::claim::{Claim, Leftovers, Request};
 use super::key_names::{Reservation, next_number, split_foreign};
-use super::waiting::{is_outage, through_outages};
+use super::waiting::through_outages;
 use crate::client::Client;
 use crate::error::Result;
 use crate::lease::Liveness;
@@ -34,7 +34,7 @@ pub struct Inheritance {
 struct State {
     /// The names of the lease's keys, for each prefix that no call has used yet.
     unread: HashMap<Bytes, HashSet<String>>,
-    /// The leftovers of each lock, election or barrier, by the smallest of its [`prefixes`].
+    /// The leftovers of each lock, election or barrier, by the smallest of its [`Request::prefixes`].
     leftovers: HashMap<Bytes, Weak<Leftovers>>,
     /// The name of the key that the session's calls share, where inheriting has changed it.
     shared_names: HashMap<Bytes, String>,
@@ -45,7 +45,7 @@ impl Inheritance {
         Self { lease, state: Mutex::default() }
     }
 
-    /// Lets later calls inherit those of these keys that may be from another process. `keys` is from [`list_keys`].
+    /// Lets later calls inherit those of these keys that may be from another process. They include their namespace.
     pub fn add(&self, keys: &[Bytes]) {
         let mut state = self.state.lock();
         for (prefix, name) in keys.iter().filter_map(|key| split_foreign(key, self.lease)) {
@@ -56,7 +56,7 @@ impl Inheritance {
     /// Reads the keys of the request's recipe, if some may be inherited and no call has taken them yet.
     pub async fn read(&self, client: &Client, request: &Request, liveness: &Liveness) -> Result<Vec<KeyValue>> {
         let mut found = Vec::new();
-        for prefix in prefixes(request) {
+        for prefix in request.prefixes() {
             if self.state.lock().unread.contains_key(&full(client, prefix)) {
                 let read = || client.get(prefix).prefix().keys_only().into_future();
                 let read = if request.waits { through_outages(client, liveness, read).await } else { read().await };
@@ -77,11 +77,11 @@ impl Inheritance {
         mut claim: impl FnMut(String, i64, Reservation) -> Claim,
     ) -> Option<(Claim, Arc<Leftovers>)> {
         let mut state = self.state.lock();
-        let recipe = full(client, prefixes(request).min()?);
+        let recipe = full(client, request.prefixes().min()?);
         let leftovers = state.leftovers.get(&recipe).and_then(Weak::upgrade).unwrap_or_default();
         let mut keys = leftovers.0.lock();
 
-        for prefix in prefixes(request) {
+        for prefix in request.prefixes() {
             let Some(names) = state.unread.remove(&full(client, prefix)) else { continue };
             for kv in found {
                 let key = String::from_utf8_lossy(&kv.key);
@@ -125,25 +125,8 @@ impl Inheritance {
     }
 }
 
-/// Lists the keys of a lease, with the prefixes of their namespaces.
-pub async fn list_keys(client: &Client, lease: LeaseId) -> Result<Vec<Bytes>> {
-    match client.lease().time_to_live(lease).with_keys().await {
-        Ok(listed) => Ok(listed.keys),
-        Err(error) if is_outage(&error) => Err(error),
-        Err(error) => {
-            tracing::warn!(%lease, %error, "cannot list the keys of a lease; its session regains no earlier locks");
-            Ok(Vec::new())
-        }
-    }
-}
-
 fn new_shared_name() -> String {
     format!("{:020}", next_number())
-}
-
-/// The prefixes of all keys of the request's recipe.
-fn prefixes(request: &Request) -> impl Iterator<Item = &String> {
-    std::iter::once(&request.prefix).chain(&request.other_prefix)
 }
 
 /// A key or prefix with the client's namespace.

@@ -17,8 +17,9 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::inheritance::list_keys;
 use super::keeper::{Keepers, LeaseOwner};
+use super::take_over::TakeOver;
+use super::waiting::is_outage;
 use crate::client::Client;
 use crate::debug::debug_fields;
 use crate::error::Result;
@@ -35,6 +36,7 @@ pub struct Session {
     client: Client,
     guard: LeaseGuard,
     keepers: Keepers,
+    take_over: TakeOver,
 }
 
 debug_fields!(Session: guard);
@@ -66,26 +68,41 @@ impl Session {
         Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session).await
     }
 
-    /// Takes over an existing lease, for example after a restart (Go's `WithLease`). Like any session, this session
-    /// revokes the lease when closed or dropped.
+    /// Takes over an existing lease, for example after a restart. Like any session, this session revokes the lease when
+    /// closed or dropped. If you know that the earlier process has ended, call [`Self::regain`] next.
     ///
-    /// A program that has saved its lease's id regains its locks, leaderships and places in queues at once, by making
-    /// the same calls again. A call continues with the oldest key that an earlier process has left on the lease under
-    /// that name, so the fencing token stays the same, and a campaign publishes its new value. Further keys under that
-    /// name serve further calls, and are deleted when they are in the way or when those calls have ended. Keys under
-    /// names that the program does not use again stay until the lease ends.
+    /// # Keys of other processes
+    /// A key on the lease may belong to a process that still runs, so a call waits for it like for any competitor. The
+    /// first call of a lock or election also starts a take-over: once nobody else has renewed the lease for two to three
+    /// TTLs, the session deletes the keys that the lease had under that name when the session began. So a restarted
+    /// program gets its lock back, with a new key and fencing token, and after those who were waiting already. A holder
+    /// that was only paused has lost the lock. The take-over continues if the call is cancelled, and after a `try_lock`,
+    /// which returns `None` until then. A double barrier continues with the earlier key after the same wait.
     ///
-    /// As in Go, **the earlier process must have ended**, or both hold the lock. So must every other process with a
-    /// session on the lease, even one from [`Self::on_lease`]. If you cannot be sure of that, use [`Self::on_lease`].
+    /// The keep-alives and sessions of one client share their renewals, so only another client counts as somebody else.
+    /// So does etcd's gRPC proxy, which renews leases on its own. Other renewers cannot be ruled out, and nothing is
+    /// taken over, if the granted TTL is one second, or if a renewal takes more than a twentieth of the TTL. To rule them
+    /// out, the session delays renewals until at most two thirds of the TTL have passed.
+    ///
+    /// One key is different: the one that is named after the lease, as in Go's `concurrency` and in the Lock and
+    /// Election services. As in Go, a [`Mutex`](super::mutex::Mutex) or an
+    /// [`Election::new`](super::election::Election::new) continues with it at once, **even if its holder still runs**.
+    /// All other calls wait for that key, and never take it over.
     ///
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
     pub async fn from_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
         let lease = lease.into();
-        let keys = list_keys(client, lease).await?;
+        let keys = match client.lease().time_to_live(lease).with_keys().await {
+            Ok(listed) => listed.keys,
+            Err(error) if is_outage(&error) => return Err(error),
+            Err(error) => {
+                tracing::warn!(%lease, %error, "cannot list the keys of a lease; its session takes over no locks");
+                Vec::new()
+            }
+        };
         let session = Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Session).await?;
-        session.keepers.inheritance().add(&keys);
-        Ok(session)
+        Ok(Self { take_over: TakeOver::new(lease, keys), ..session })
     }
 
     /// Starts a session on a lease that the caller owns. The session renews the lease while it exists, and never
@@ -93,12 +110,13 @@ impl Session {
     ///
     /// # After a restart
     /// The session cannot know whether the process that left a key on the lease still runs, so it neither regains nor
-    /// deletes that key. To regain locks, use [`Self::from_lease`].
+    /// deletes that key, unless you call [`Self::regain`].
     ///
     /// A call that waits for such a key would keep it alive forever. So it fails with
     /// [`ErrorKind::AbandonedKey`](crate::ErrorKind::AbandonedKey) once nobody else has renewed the lease for about
     /// three TTLs. The keep-alives and sessions of one client share their renewals, so only another client counts as
-    /// somebody else. With a TTL of three seconds or less, the call keeps waiting.
+    /// somebody else. The call keeps waiting if the TTL is three seconds or less, or if the key is named after the
+    /// lease, as those of the Lock and Election services are.
     ///
     /// The error does not prove that the key's holder has ended. The holder may be paused, or may have detached its
     /// lock. To keep waiting, repeat the call. Just before the error, the session delays one renewal until at most two
@@ -129,17 +147,59 @@ impl Session {
         Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Caller).await
     }
 
+    /// States that all earlier processes on the session's lease have ended, so that this session continues with their
+    /// keys. Together with [`Self::from_lease`], this is Go's `WithLease`. Call it before you lock or campaign.
+    ///
+    /// The program then regains its locks, leaderships and places in queues at once, by making the same calls again. A
+    /// call continues with the oldest key that is on the lease under that name, so the fencing token stays the same, and
+    /// a campaign publishes its new value. Further keys under that name serve further calls, and are deleted when they
+    /// are in the way or when those calls have ended. Keys under names that the program does not use again stay until
+    /// the lease ends.
+    ///
+    /// As in Go, **if another process still holds a lock on the lease, both hold it**, with one fencing token. That
+    /// includes a process that is only paused, and a caller of the Lock or Election service.
+    ///
+    /// ```no_run
+    /// # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use kvorum_client::recipes::{lock::Lock, session::Session};
+    ///
+    /// # let saved_lease = client.lease().grant(60).await?.id;
+    /// # let earlier = format!("locks/report/{saved_lease:x}");
+    /// # client.put(&earlier, "").with_lease(saved_lease).await?;
+    /// # let earlier_token = client.get(earlier).await?.kvs[0].create_revision;
+    /// // The service manager starts this process only after the earlier one has exited.
+    /// let session = Session::from_lease(&client, saved_lease).await?;
+    /// session.regain().await?;
+    /// let guard = Lock::new(&session, "locks/report").lock().await?;
+    /// assert_eq!(guard.revision(), earlier_token);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// The errors of listing the lease's keys, which needs the permission to read all of them.
+    #[doc(alias = "WithLease")]
+    pub async fn regain(&self) -> Result<()> {
+        let keys = self.client.lease().time_to_live(self.lease()).with_keys().await?.keys;
+        self.take_over.clear();
+        self.keepers.inheritance().add(&keys);
+        Ok(())
+    }
+
     async fn start(client: &Client, hold: Hold, lease_owner: LeaseOwner) -> Result<Self> {
         let guard = match lease_owner {
             LeaseOwner::Session => hold.revoke_on_drop().await?,
             LeaseOwner::Caller => hold.await?,
         };
         let keepers = Keepers::new(&guard, lease_owner);
-        Ok(Self { client: client.clone(), guard, keepers })
+        Ok(Self { client: client.clone(), guard, keepers, take_over: TakeOver::default() })
     }
 
     pub(super) fn keepers(&self) -> &Keepers {
         &self.keepers
+    }
+
+    pub(super) fn take_over(&self) -> &TakeOver {
+        &self.take_over
     }
 
     pub(super) fn guard(&self) -> &LeaseGuard {

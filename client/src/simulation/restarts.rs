@@ -18,65 +18,78 @@ use crate::recipes::rwlock::RwLock;
 use crate::recipes::session::Session;
 use crate::{ErrorKind, LeaseId, Result, method};
 
-const SECOND: Duration = Duration::from_secs(1);
-const TTL: Duration = Duration::from_secs(60);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const TTL: Duration = Duration::from_secs(60);
 
 /// A cluster with a lease whose process has died.
-struct Crash {
-    cluster: Cluster,
-    lease: LeaseId,
+pub(super) struct Crash {
+    pub(super) cluster: Cluster,
+    pub(super) lease: LeaseId,
 }
 
 impl Crash {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
+        Self::with_ttl(TTL)
+    }
+
+    pub(super) fn with_ttl(ttl: Duration) -> Self {
         // Reservations of keys are global, so tests that run in one process need different leases.
         static NEXT_LEASE: AtomicI64 = AtomicI64::new(0x7000_0000);
         let crash = Self { cluster: Cluster::start(), lease: LeaseId(NEXT_LEASE.fetch_add(1, Ordering::Relaxed)) };
-        crash.cluster.state().store.grant(crash.lease.0, TTL.as_secs() as i64);
+        crash.cluster.state().store.grant(crash.lease.0, ttl.as_secs() as i64);
         crash
     }
 
     /// Writes a key as the dead process did, and returns its revision.
-    fn leave_key(&self, key: String) -> i64 {
+    pub(super) fn leave_key(&self, key: String) -> i64 {
         let put = PutRequest { key: key.into(), value: "dead".into(), lease: self.lease.0, ..PutRequest::default() };
         self.cluster.change(|state| state.store.put(put)).unwrap();
         self.cluster.state().store.revision
     }
 
-    /// Leaves a key that is named as by this library, by Go's `recipe`, or by Go's `concurrency` and the services.
-    fn leave(&self, prefix: &str) -> i64 {
-        let is_first = self.keys() == 0;
-        self.leave_key(match below(if is_first { 4 } else { 3 }) {
+    /// Leaves a key that is named as by this library, or by Go's `recipe`.
+    pub(super) fn leave(&self, prefix: &str) -> i64 {
+        self.leave_key(match below(3) {
             0 => format!("{prefix}{:020}0", random()),
             1 => format!("{prefix}{:020}", random()),
-            2 => format!("{prefix}17{:017}", random() >> 8),
-            _ => format!("{prefix}{}", self.lease),
+            _ => format!("{prefix}17{:017}", random() >> 8),
         })
     }
 
-    fn keys(&self) -> usize {
+    /// Leaves a key that is named as by Go's `concurrency`, and by the Lock and Election services.
+    pub(super) fn leave_named_after_lease(&self, prefix: &str) -> i64 {
+        self.leave_key(format!("{prefix}{}", self.lease))
+    }
+
+    pub(super) fn keys(&self) -> usize {
         self.cluster.state().store.keys_of(self.lease.0).len()
     }
 
-    async fn on_lease(&self) -> Session {
+    pub(super) async fn on_lease(&self) -> Session {
         Session::on_lease(&self.cluster.client(), self.lease).await.unwrap()
     }
 
-    async fn restart(&self) -> Session {
+    pub(super) async fn restart(&self) -> Session {
         Session::from_lease(&self.cluster.client(), self.lease).await.unwrap()
+    }
+
+    async fn regain(&self) -> Session {
+        let session = if below(2) == 0 { self.restart().await } else { self.on_lease().await };
+        session.regain().await.unwrap();
+        session
     }
 }
 
-async fn soon<T>(call: impl Future<Output = Result<T>>) -> T {
+pub(super) async fn soon<T>(call: impl Future<Output = Result<T>>) -> T {
     timeout(10 * SECOND, call).await.expect("the call waits").unwrap()
 }
 
-async fn assert_waits<T>(call: impl Future<Output = T>) {
+pub(super) async fn assert_waits<T>(call: impl Future<Output = T>) {
     assert!(timeout(10 * SECOND, call).await.is_err(), "the call did not wait");
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Recipe {
+pub(super) enum Recipe {
     Lock,
     Mutex,
     Exclusive,
@@ -86,11 +99,11 @@ enum Recipe {
 }
 
 impl Recipe {
-    fn any() -> Self {
+    pub(super) fn any() -> Self {
         [Self::Lock, Self::Mutex, Self::Exclusive, Self::Election, Self::Read, Self::Write][below(6)]
     }
 
-    fn prefix(self) -> &'static str {
+    pub(super) fn prefix(self) -> &'static str {
         match self {
             Self::Read => "name/read/",
             Self::Write => "name/write/",
@@ -98,8 +111,13 @@ impl Recipe {
         }
     }
 
+    /// The prefix of the keys that a call waits for.
+    pub(super) fn blocking_prefix(self) -> &'static str {
+        if matches!(self, Self::Read) { "name/write/" } else { self.prefix() }
+    }
+
     /// Acquires and releases, and returns the fencing token.
-    async fn pass(self, session: &Session) -> Result<i64> {
+    pub(super) async fn pass(self, session: &Session) -> Result<i64> {
         let guard = match self {
             Self::Lock => Lock::new(session, "name").lock().await?,
             Self::Mutex => Mutex::new(session, "name").lock().await?,
@@ -129,11 +147,12 @@ fn a_restarted_program_keeps_its_place_and_token_and_leaves_no_key() {
             if was_waiting {
                 crash.cluster.put("name/write/holder");
             }
-            let token = crash.leave(recipe.prefix());
+            let leave = if below(4) == 0 { Crash::leave_named_after_lease } else { Crash::leave };
+            let token = leave(&crash, recipe.prefix());
             crash.cluster.put("name/write/rival");
             (0..below(3)).for_each(|_| _ = crash.leave(recipe.prefix()));
 
-            let session = crash.restart().await;
+            let session = crash.regain().await;
             let mut pass = pin!(recipe.pass(&session));
             if was_waiting {
                 assert_waits(&mut pass).await;
@@ -151,10 +170,9 @@ fn a_restarted_program_keeps_its_place_and_token_and_leaves_no_key() {
 fn a_session_on_the_callers_lease_gives_up_behind_a_dead_process_and_deletes_none_of_its_keys() {
     for_each_seed(async || {
         let (crash, recipe) = (Crash::new(), Recipe::any());
-        let blocking = if matches!(recipe, Recipe::Read) { "name/write/" } else { recipe.prefix() };
         let left = 1 + below(3);
         for _ in 0..left {
-            crash.leave(blocking);
+            crash.leave(recipe.blocking_prefix());
         }
         let session = crash.on_lease().await;
         let mut pass = pin!(recipe.pass(&session));
@@ -208,7 +226,7 @@ fn an_earlier_absence_of_other_renewers_is_forgotten() {
 fn a_session_on_the_callers_lease_takes_no_lock_of_a_running_process() {
     for_each_seed(async || {
         let (crash, recipe) = (Crash::new(), Recipe::any());
-        crash.leave(if matches!(recipe, Recipe::Read) { "name/write/" } else { recipe.prefix() });
+        crash.leave(recipe.blocking_prefix());
         let session = crash.on_lease().await;
         let mut pass = pin!(recipe.pass(&session));
 
@@ -248,6 +266,25 @@ fn a_running_process_is_noticed_although_it_renews_in_step_with_the_samples() {
 }
 
 #[test]
+fn a_session_on_the_callers_lease_waits_behind_the_lock_service_and_on_a_short_lease() {
+    for_each_seed(async || {
+        let (service, short, recipe) = (Crash::new(), Crash::with_ttl(3 * SECOND), Recipe::any());
+        service.leave_named_after_lease(recipe.blocking_prefix());
+        short.leave(recipe.blocking_prefix());
+        for (crash, ttl) in [(short, 3 * SECOND), (service, TTL)] {
+            let session = crash.on_lease().await;
+            let mut pass = pin!(recipe.pass(&session));
+            assert!(timeout(5 * ttl, &mut pass).await.is_err());
+
+            let oldest = session.client().get("name/").first_by(crate::SortBy::CreateRevision).await.unwrap();
+            assert_eq!(crash.keys(), 2);
+            crash.cluster.change(|state| state.store.delete(oldest.kvs[0].key.clone()));
+            soon(pass).await;
+        }
+    });
+}
+
+#[test]
 fn a_key_that_is_newer_than_the_session_is_not_abandoned() {
     for_each_seed(async || {
         let crash = Crash::new();
@@ -262,8 +299,8 @@ fn a_key_that_is_newer_than_the_session_is_not_abandoned() {
 fn a_key_that_is_named_after_the_lease_is_not_shared_with_the_session_that_inherits_it() {
     for_each_seed(async || {
         let crash = Crash::new();
-        crash.leave_key(format!("name/{}", crash.lease));
-        let (heir, other) = (crash.restart().await, crash.restart().await);
+        crash.leave_named_after_lease("name/");
+        let (heir, other) = (crash.regain().await, crash.restart().await);
         let _held = soon(Lock::new(&heir, "name").lock()).await;
         assert!(Mutex::new(&other, "name").try_lock().await.unwrap().is_none());
     });
@@ -274,7 +311,7 @@ fn an_inherited_lock_has_one_holder_among_tasks_and_sessions() {
     for_each_seed(async || {
         let crash = Crash::new();
         let tokens = [crash.leave("name/"), crash.leave("name/")];
-        let (session, other) = (crash.restart().await, crash.on_lease().await);
+        let (session, other) = (crash.regain().await, crash.on_lease().await);
         let lock = Lock::new(&session, "name");
         let first = soon(lock.lock()).await;
         let mut second = pin!(lock.lock());
@@ -307,7 +344,7 @@ fn the_locks_of_this_process_and_keys_of_other_names_are_not_inherited() {
         crash.leave("nested/name/");
         crash.leave_key("data/1".to_owned());
 
-        let session = crash.restart().await;
+        let session = crash.regain().await;
         crash.leave("later/");
         for name in ["held", "detached", "nested", "data", "later"] {
             assert!(Lock::new(&session, name).try_lock().await.unwrap().is_none(), "{name}");
@@ -322,14 +359,14 @@ fn readers_and_writers_do_not_wait_for_their_dead_process() {
         let crash = Crash::new();
         let kinds = [Recipe::Read, Recipe::Write];
         (0..=below(3)).for_each(|_| _ = crash.leave(kinds[below(2)].prefix()));
-        let session = crash.restart().await;
+        let session = crash.regain().await;
         soon(kinds[below(2)].pass(&session)).await;
         sleep(SECOND).await;
         assert_eq!(crash.keys(), 0);
 
         let tokens = [crash.leave("both/read/"), crash.leave("both/read/")];
         crash.cluster.put("both/write/rival");
-        let session = crash.restart().await;
+        let session = crash.regain().await;
         let lock = RwLock::new(&session, "both");
         let readers = [soon(lock.read()).await, soon(lock.read()).await];
         assert_eq!(readers.map(|reader| reader.revision()), tokens);
@@ -344,7 +381,7 @@ fn restarted_participants_are_still_in_their_double_barrier() {
         if below(2) == 0 {
             crash.cluster.put("name/ready");
         }
-        let session = crash.restart().await;
+        let session = crash.regain().await;
         let barrier = DoubleBarrier::new(&session, "name", 2);
         let (one, two) = soon(async { tokio::try_join!(biased; barrier.enter(), barrier.enter()) }).await;
         soon(async { tokio::try_join!(biased; one.leave(), two.leave()) }).await;

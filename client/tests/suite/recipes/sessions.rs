@@ -1,18 +1,59 @@
 //! Sessions from an existing lease, and sessions that replace themselves.
 
+use std::time::Duration;
+
+use kvorum_client::recipes::lock::Lock;
 use kvorum_client::recipes::mutex::Mutex;
 use kvorum_client::recipes::recovery::RecoveringSession;
 use kvorum_client::recipes::session::Session;
-use kvorum_client::{Client, EtcdError, LeaseEnd};
+use kvorum_client::{Client, Compare, EtcdError, Header, LeaseEnd};
 
 use super::tampering::{drop_after, lasting};
 use crate::world::{Mode, World, tests_on};
 
 tests_on!(
     crate::world::ALL_SERVERS => a_session_resumes_a_lease,
+    a_lock_is_regained_with_its_token,
     each_loss_is_reported,
     a_session_returns_after_an_outage
 );
+tests_on!(crate::world::CURRENT_SERVERS => a_lock_is_taken_over_only_after_the_last_other_renewer_has_stopped);
+
+/// The key of a `Lock` of another process.
+const FOREIGN_KEY: &str = "lock/000000000000000047110";
+
+async fn a_lock_is_regained_with_its_token(world: World) {
+    let client = &world.client.in_namespace("app/");
+    let lease = client.lease().grant(600).await.unwrap().id;
+    let token = client.put(FOREIGN_KEY, "").with_lease(lease).await.unwrap().revision();
+    let session = Session::from_lease(client, lease).await.unwrap();
+    let lock = Lock::new(&session, "lock");
+    assert!(lock.try_lock().await.unwrap().is_none());
+
+    session.regain().await.unwrap();
+    let guard = lock.try_lock().await.unwrap().unwrap();
+    assert_eq!((guard.key(), guard.revision()), (FOREIGN_KEY, token));
+}
+
+async fn a_lock_is_taken_over_only_after_the_last_other_renewer_has_stopped(world: World) {
+    const TTL: Duration = Duration::from_secs(6);
+    let client = &world.client.in_namespace("app/");
+    let holder = Client::connect(world.direct_url()).await.unwrap();
+    let renewed = holder.lease().hold(TTL.as_secs() as i64).await.unwrap();
+    let token = client.put(FOREIGN_KEY, "").with_lease(renewed.id()).await.unwrap().revision();
+
+    let session = Session::from_lease(client, renewed.id()).await.unwrap();
+    let lock = Lock::new(&session, "lock");
+    let mut locking = std::pin::pin!(lock.lock());
+    assert!(tokio::time::timeout(3 * TTL, &mut locking).await.is_err(), "the holder still runs");
+
+    drop(renewed);
+    let guard = locking.await.unwrap();
+    assert!(guard.revision() > token);
+    let was_owner = Compare::create_revision(FOREIGN_KEY).equals(token);
+    assert!(!client.txn().when(was_owner).await.unwrap().succeeded);
+    assert!(client.txn().when(guard.is_owner()).await.unwrap().succeeded);
+}
 
 async fn a_session_resumes_a_lease(world: World) {
     let client = &world.client;
