@@ -10,8 +10,8 @@
 //! A sample misses a renewal within a round trip of the holder's own. Two rules keep a running client from hiding there:
 //!
 //! - The last sample lasts more than half a TTL, in which every running client renews. It delays one renewal.
-//! - The other samples are short, and have random lengths. So two processes that both take samples do not stay in
-//!   step, and do not reach their last samples together.
+//! - The other samples are short, and have random lengths. They go on until two processes that both take samples
+//!   can hardly have stayed in step, so that those do not reach their last samples together.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,15 +28,15 @@ use crate::response::{Header as _, LeaseId};
 /// sample of a lease with a TTL of one second.
 const SAMPLE_MIN: Duration = Duration::from_secs(1);
 
-/// The lengths of short samples vary by at least this much, even if they then outlast a third of the TTL.
-const SAMPLE_SPREAD_MIN: Duration = Duration::from_millis(200);
+/// The lengths of short samples vary by at least the TTL divided by this number, even if they then delay renewals.
+const SPREAD_DIVISOR: u32 = 10;
 
 /// The last sample outlasts half a TTL by this much. Go's client looks for due renewals only twice a second, so it
 /// renews a lease of two or three seconds after half of its TTL.
 const LAST_SAMPLE_EXCESS: Duration = Duration::from_millis(250);
 
-/// The short samples cover at least this time, so that even the shortest leases get several of them.
-const SHORT_SAMPLES_MIN: Duration = Duration::from_secs(5);
+/// Short samples go on until [`Silence::in_step_chance`] is at most this.
+const IN_STEP_CHANCE_MAX: f64 = 1e-6;
 
 /// A sample needs a round trip of at most the TTL divided by this number. On a slower link it would miss too much, and
 /// a delayed renewal would put the lease at risk.
@@ -59,10 +59,23 @@ pub struct OtherRenewers {
 
 #[derive(Clone, Copy, Default)]
 struct Findings {
-    /// The time that the latest silent samples in a row cover.
-    silence: Duration,
+    silence: Silence,
     /// Set by the verdict [`Verdict::Absent`]: when another renewer would next be due, so that the verdict is outdated.
     absent_until: Option<Instant>,
+}
+
+/// The latest silent samples in a row.
+#[derive(Clone, Copy)]
+struct Silence {
+    time: Duration,
+    /// The chance that another process that takes samples has renewed within a round trip of each of our renewals.
+    in_step_chance: f64,
+}
+
+impl Default for Silence {
+    fn default() -> Self {
+        Self { time: Duration::ZERO, in_step_chance: 1.0 }
+    }
 }
 
 /// Whether anybody else renews the lease.
@@ -82,6 +95,8 @@ pub(super) struct Sample {
     start: Instant,
     end: Instant,
     is_last: bool,
+    /// Like [`Silence::in_step_chance`], for this sample alone.
+    in_step_chance: f64,
     /// The next renewal must wait until this time, unless the sample is complete earlier. It leaves a third of the TTL.
     pub renewal_due: Instant,
 }
@@ -101,7 +116,8 @@ impl OtherRenewers {
         next_verdict(&mut self.subscribe()).await
     }
 
-    /// Waits for the next verdict [`Verdict::Absent`], which takes two to three TTLs.
+    /// Waits for the next verdict [`Verdict::Absent`], which takes two to three TTLs. It takes longer if a round trip
+    /// is a notable share of the TTL.
     pub async fn until_absent(&self) {
         let mut findings = self.subscribe();
         while next_verdict(&mut findings).await != Verdict::Absent {}
@@ -117,7 +133,7 @@ impl OtherRenewers {
         let findings = self.findings.subscribe();
         if is_first {
             // No samples were taken lately, so an earlier silence says nothing about the time since.
-            self.set_silence(Duration::ZERO);
+            self.set_silence(Silence::default());
             self.asked.notify_one();
         }
         findings
@@ -142,9 +158,14 @@ impl OtherRenewers {
             return None;
         }
 
-        let is_last = self.findings.borrow().silence >= SHORT_SAMPLES_MIN.max(ttl + ttl / 2);
-        let spread = (ttl / 3).saturating_sub(SAMPLE_MIN).max(SAMPLE_SPREAD_MIN);
+        let silence = self.findings.borrow().silence;
+        let is_last = silence.time >= ttl + ttl / 2 && silence.in_step_chance <= IN_STEP_CHANCE_MAX;
+        let spread = (ttl / 3).saturating_sub(SAMPLE_MIN).max(ttl / SPREAD_DIVISOR);
         let length = if is_last { ttl / 2 + LAST_SAMPLE_EXCESS } else { SAMPLE_MIN + jittered_by(spread / 2, 1.0) };
+
+        // Two random lengths differ by less than the share `x` of their spread with the chance 1 - (1 - x)².
+        let unseen_share = (round_trip + ttl / CLOCK_ERROR_DIVISOR).div_duration_f64(spread);
+        let in_step_chance = 1.0 - (1.0 - unseen_share).powi(2);
 
         // The last read must reach the server before the next renewal does.
         let tolerance = ttl / TOLERANCE_DIVISOR;
@@ -152,27 +173,28 @@ impl OtherRenewers {
         let end = (start + length).min(renewal_due_max - tolerance);
         let renewal_due = (end + 2 * (round_trip + tolerance)).min(renewal_due_max);
         let (id, raft_term) = (LeaseId(renewal.response.id), renewal.response.header().raft_term);
-        Some(Sample { id, ttl, raft_term, start, end, is_last, renewal_due })
+        Some(Sample { id, ttl, raft_term, start, end, is_last, in_step_chance, renewal_due })
     }
 
     /// Lets a sample pass, and records whether anybody else has renewed the lease.
     pub(super) async fn take_sample(self, lease: Lease, sample: Sample) {
-        let length = sample.end - sample.start;
         match sample.take(&lease).await {
             Reading::Silent if sample.is_last => {
                 let absent_until = Some(Instant::now() + sample.ttl / 3);
-                self.findings.send_replace(Findings { silence: Duration::ZERO, absent_until });
+                self.findings.send_replace(Findings { silence: Silence::default(), absent_until });
             }
             Reading::Silent => {
-                let silence = self.findings.borrow().silence;
-                self.set_silence(silence + length);
+                let mut silence = self.findings.borrow().silence;
+                silence.time += sample.end - sample.start;
+                silence.in_step_chance *= sample.in_step_chance;
+                self.set_silence(silence);
             }
             Reading::Renewed => drop(self.findings.send_replace(Findings::default())),
-            Reading::Void => self.set_silence(Duration::ZERO),
+            Reading::Void => self.set_silence(Silence::default()),
         }
     }
 
-    fn set_silence(&self, silence: Duration) {
+    fn set_silence(&self, silence: Silence) {
         self.findings.send_if_modified(|findings| {
             findings.silence = silence;
             false
