@@ -444,17 +444,20 @@ impl Connection {
         runtime::check()?;
         let deadline = deadline_after(self.timeout);
         let mut attempts = CallAttempts::new(self, method, deadline);
+        let is_keep_alive = method.path == method::LEASE_KEEP_ALIVE.path;
         loop {
             let (error, token) = match self.open_stream(method, Some(deadline)).await {
                 Ok((mut stream, token)) => {
                     stream.send(request)?;
-                    stream.send.close();
+                    // etcd's gRPC proxy cancels a keep-alive whose requests have ended.
+                    if !is_keep_alive {
+                        stream.send.close();
+                    }
                     let first = timeout_at(deadline, self.wait_for_answer(method, &token, stream.receive()));
                     let first = first.unwrap_or_else(|_| Err(Error::unanswered()));
                     // Only a keep-alive moves to another member when its answer is late. The first part of a range or
                     // snapshot may take long on any member.
-                    let is_quick = method.path == method::LEASE_KEEP_ALIVE.path;
-                    let error = match if is_quick { attempts.wait_or_move(first).await } else { first.await } {
+                    let error = match if is_keep_alive { attempts.wait_or_move(first).await } else { first.await } {
                         Ok(first) => return Ok((stream, first)),
                         Err(error) => error,
                     };

@@ -6,10 +6,11 @@ use kvorum_client::recipes::lock::Lock;
 use kvorum_client::recipes::mutex::Mutex;
 use kvorum_client::recipes::recovery::RecoveringSession;
 use kvorum_client::recipes::session::Session;
-use kvorum_client::{Client, Compare, EtcdError, Header, LeaseEnd};
+use kvorum_client::{Client, Compare, Config, EtcdError, Header, LeaseEnd};
+use kvorum_testkit::{process, tools};
 
 use super::tampering::{drop_after, lasting};
-use crate::world::{Mode, World, tests_on};
+use crate::world::{CURRENT_SERVERS, Kind, LONG, Mode, World, run_on, tests_on};
 
 tests_on!(
     crate::world::ALL_SERVERS => a_session_resumes_a_lease,
@@ -17,7 +18,6 @@ tests_on!(
     each_loss_is_reported,
     a_session_returns_after_an_outage
 );
-tests_on!(crate::world::CURRENT_SERVERS => a_lock_is_taken_over_only_after_the_last_other_renewer_has_stopped);
 
 /// The key of a `Lock` of another process.
 const FOREIGN_KEY: &str = "lock/000000000000000047110";
@@ -35,8 +35,25 @@ async fn a_lock_is_regained_with_its_token(world: World) {
     assert_eq!((guard.key(), guard.revision()), (FOREIGN_KEY, token));
 }
 
-async fn a_lock_is_taken_over_only_after_the_last_other_renewer_has_stopped(world: World) {
-    const TTL: Duration = Duration::from_secs(6);
+#[test]
+#[ignore = "needs etcd"]
+fn a_lock_is_taken_over_only_after_the_last_other_renewer_has_stopped() {
+    run_on(CURRENT_SERVERS, &[], take_over_a_lock);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_session_resumes_a_lease_behind_etcds_proxy() {
+    let Some(etcd) = &tools::or_skip(tools::etcd()) else { return };
+    run_on(&[Kind::Etcd37], &[], async |mut world: World| {
+        let proxy = process::Proxy::start(etcd, "grpc-proxy", &[&world.direct_url()], &[]).unwrap();
+        world.client = Client::connect_with(Config::new(proxy.address()).request_timeout(LONG)).await.unwrap();
+        a_lock_is_regained_with_its_token(world).await;
+    });
+}
+
+async fn take_over_a_lock(world: World) {
+    const TTL: Duration = Duration::from_secs(10);
     let client = &world.client.in_namespace("app/");
     let holder = Client::connect(world.direct_url()).await.unwrap();
     let renewed = holder.lease().hold(TTL.as_secs() as i64).await.unwrap();
