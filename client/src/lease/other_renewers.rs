@@ -7,7 +7,7 @@
 //! Silent samples in a row must cover two TTLs. A client that has had no renewal confirmed for one TTL counts its lease
 //! as lost, so a holder that was paused for that long has given up its locks.
 //!
-//! A sample misses a renewal within a round trip of the holder's own. Two rules keep a running client from hiding there:
+//! A sample misses a renewal within a round trip of the holder's own. Two rules keep a running client from hiding:
 //!
 //! - The last sample lasts more than half a TTL, in which every running client renews. It delays one renewal.
 //! - The other samples are short, and have random lengths. They go on until two processes that both take samples

@@ -73,16 +73,18 @@ impl Session {
     ///
     /// # Keys of other processes
     /// A key on the lease may belong to a process that still runs, so a call waits for it like for any competitor. The
-    /// first call of a lock or election also starts a take-over: once nobody else has renewed the lease for two to three
-    /// TTLs, the session deletes the keys that the lease had under that name when the session began. So a restarted
-    /// program gets its lock back, with a new key and fencing token, and after those who were waiting already. A holder
-    /// that was only paused has lost the lock. The take-over continues if the call is cancelled, and after a `try_lock`,
-    /// which returns `None` until then. A double barrier continues with the earlier key after the same wait.
+    /// first call of a lock or election also starts a take-over: once nobody else has renewed the lease for two to
+    /// three TTLs, the session deletes the keys that the lease had under that name when the session began. So a
+    /// restarted program gets its lock back, with a new key and fencing token, and after those who were waiting
+    /// already. A holder that was only paused has lost the lock. The take-over continues if the call is cancelled, and
+    /// after a `try_lock`, which returns `None` until then. A double barrier continues with the earlier key after the
+    /// same wait.
     ///
     /// The keep-alives and sessions of one client share their renewals, so only another client counts as somebody else.
     /// So does etcd's gRPC proxy, which renews leases on its own. Other renewers cannot be ruled out, and nothing is
     /// taken over, if the granted TTL is one second, or if a renewal takes more than a twentieth of the TTL. On links
-    /// near that limit, a take-over takes longer. To rule others out, the session delays renewals until at most two thirds of the TTL have passed.
+    /// near that limit, a take-over takes longer. To rule others out, the session delays renewals until at most two
+    /// thirds of the TTL have passed.
     ///
     /// One key is different: the one that is named after the lease, as in Go's `concurrency` and in the Lock and
     /// Election services. As in Go, a [`Mutex`](super::mutex::Mutex) or an
@@ -151,10 +153,10 @@ impl Session {
     /// keys. Together with [`Self::from_lease`], this is Go's `WithLease`. Call it before you lock or campaign.
     ///
     /// The program then regains its locks, leaderships and places in queues at once, by making the same calls again. A
-    /// call continues with the oldest key that is on the lease under that name, so the fencing token stays the same, and
-    /// a campaign publishes its new value. Further keys under that name serve further calls, and are deleted when they
-    /// are in the way or when those calls have ended. Keys under names that the program does not use again stay until
-    /// the lease ends.
+    /// call continues with the oldest key that is on the lease under that name, so the fencing token stays the same,
+    /// and a campaign publishes its new value. Further keys under that name serve further calls, and are deleted when
+    /// they are in the way or when those calls have ended. Keys under names that the program does not use again stay
+    /// until the lease ends.
     ///
     /// As in Go, **if another process still holds a lock on the lease, both hold it**, with one fencing token. That
     /// includes a process that is only paused, and a caller of the Lock or Election service.

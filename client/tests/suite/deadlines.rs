@@ -304,6 +304,7 @@ fn session_calls<'a>(
 ) -> Calls<'a> {
     calls![
         "session::close" => other.close(),
+        "session::regain" => session.regain(),
         "lock::lock" => async { Lock::new(session, "exclusive").lock().await },
         "lock::try_lock" => async { Lock::new(session, "try exclusive").try_lock().await },
         "mutex::lock" => async { Mutex::new(session, "lock").lock().await },
@@ -356,7 +357,7 @@ const SHORTCUTS: [&str; 6] = [
 const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
 
 /// Files, and single futures, that users of the library cannot reach although they say `pub`.
-const INTERNAL: [&str; 24] = [
+const INTERNAL: [&str; 25] = [
     "budget.rs",
     "cache/source.rs",
     "cache/task.rs",
@@ -373,6 +374,7 @@ const INTERNAL: [&str; 24] = [
     "recipes/entry.rs",
     "recipes/inheritance.rs",
     "recipes/keeper.rs",
+    "recipes/take_over.rs",
     "recipes/waiting.rs",
     "runtime::sleep_independently",
     "tls::handshake",
