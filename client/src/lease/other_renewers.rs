@@ -36,7 +36,7 @@ const SPREAD_DIVISOR: u32 = 10;
 const LAST_SAMPLE_EXCESS: Duration = Duration::from_millis(250);
 
 /// Short samples go on until [`Silence::in_step_chance`] is at most this.
-const IN_STEP_CHANCE_MAX: f64 = 1e-6;
+const IN_STEP_CHANCE_MAX: f64 = 1e-5;
 
 /// A sample needs a round trip of at most the TTL divided by this number. On a slower link it would miss too much, and
 /// a delayed renewal would put the lease at risk.
@@ -64,9 +64,10 @@ struct Findings {
     absent_until: Option<Instant>,
 }
 
-/// The latest silent samples in a row.
+/// What the latest silent samples have shown.
 #[derive(Clone, Copy)]
 struct Silence {
+    /// The time that they cover in a row.
     time: Duration,
     /// The chance that another process that takes samples has renewed within a round trip of each of our renewals.
     in_step_chance: f64,
@@ -153,12 +154,14 @@ impl OtherRenewers {
         let start = Instant::now();
         let ttl = Duration::from_secs(renewal.response.ttl.unsigned_abs());
         let round_trip = (start + ttl).saturating_duration_since(renewal.until);
+        let silence = self.findings.borrow().silence;
         if ttl <= SAMPLE_MIN || round_trip > ttl / ROUND_TRIP_DIVISOR {
-            self.findings.send_replace(Findings::default());
+            // The silence has a gap. But the earlier samples still speak against a process that is in step with us.
+            let silence = Silence { time: Duration::ZERO, ..silence };
+            self.findings.send_replace(Findings { silence, absent_until: None });
             return None;
         }
 
-        let silence = self.findings.borrow().silence;
         let is_last = silence.time >= ttl + ttl / 2 && silence.in_step_chance <= IN_STEP_CHANCE_MAX;
         let spread = (ttl / 3).saturating_sub(SAMPLE_MIN).max(ttl / SPREAD_DIVISOR);
         let length = if is_last { ttl / 2 + LAST_SAMPLE_EXCESS } else { SAMPLE_MIN + jittered_by(spread / 2, 1.0) };

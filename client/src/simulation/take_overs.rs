@@ -269,6 +269,26 @@ fn the_remaining_time_from_a_deposed_leader_is_no_evidence() {
 }
 
 #[test]
+fn slow_renewals_now_and_then_do_not_prevent_a_take_over() {
+    for_each_seed(async || {
+        let crash = Crash::with_ttl(2 * SECOND);
+        crash.leave("name/");
+        let session = crash.restart().await;
+        let link = async {
+            for (renewal_milliseconds, seconds) in [(50, 8), (200, 2)].into_iter().cycle() {
+                crash.cluster.state().renewal_time = Duration::from_millis(renewal_milliseconds);
+                sleep(seconds * SECOND).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            passed = timeout(40 * SECOND, Recipe::Lock.pass(&session)) => assert!(passed.expect("it waits").is_ok()),
+            () = link => {}
+        }
+    });
+}
+
+#[test]
 fn without_usable_samples_the_call_waits_and_the_session_lasts() {
     for_each_seed(async || {
         for (ttl, renewal_time) in [(SECOND, Duration::ZERO), (2 * SECOND, SECOND * 9 / 10), (6 * SECOND, 2 * SECOND)] {
