@@ -22,7 +22,7 @@ use super::encode::EventRef;
 use super::history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, needs_lookup};
 use super::hub::Inner;
 use super::pin::PinnedHistory;
-use super::state::HubState;
+use super::state::Group;
 
 /// The delay before a history read is repeated, if the read did not return a revision that was already published.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -267,12 +267,13 @@ impl CatchUp {
                 let delivered = large::deliver(&self.inner, history, group, window, start).await;
                 delivered.map_err(|failure| (group, failure))?;
             } else {
-                self.deliver(group, window, &previous);
+                self.deliver(group, window, &previous, slice.next - 1).await;
             }
             start = slice.end;
-            match self.advance_group(group, slice.next, window) {
-                WindowProgress::Finished(group) => return Ok(group),
-                WindowProgress::Continues(merged) => group = merged,
+            group = self.advance_group(group, slice.next);
+            self.end_due_responses(group).await;
+            if self.is_done_with(group, window) {
+                return Ok(group);
             }
             tokio::task::yield_now().await;
         }
@@ -287,24 +288,22 @@ impl CatchUp {
     }
 
     /// Records that a group of watchers needs revision `next`, and merges it with any queued group that needs the same
-    /// revision.
-    fn advance_group(&self, mut group: usize, next: i64, window: &HistoryWindow) -> WindowProgress {
+    /// revision. Returns the index of the resulting group.
+    fn advance_group(&self, group: usize, next: i64) -> usize {
         let mut state = self.inner.state.borrow_mut();
         let advanced = &mut state.groups[group];
         advanced.position = next;
         advanced.pin = advanced.pin.as_ref().map(|pin| pin.for_group(next));
-        if let Some(other) = state.by_position.remove(&next) {
-            group = state.merge(group, other);
-        }
+        state.by_position.remove(&next).map_or(group, |other| state.merge(group, other))
+    }
 
+    /// Whether a history read has nothing more for a group.
+    fn is_done_with(&self, group: usize, window: &HistoryWindow) -> bool {
+        let state = self.inner.state.borrow();
+        let Group { position, registry, .. } = &state.groups[group];
         // Watchers that arrived during this history read may watch keys that the read left out. They need a new read.
-        let registry = &state.groups[group].registry;
-        let is_used_up = next >= window.next || !window.interest.covers(registry.interest());
-        if is_used_up || next > state.delivered || registry.is_empty() {
-            WindowProgress::Finished(group)
-        } else {
-            WindowProgress::Continues(group)
-        }
+        let is_used_up = *position >= window.next || !window.interest.covers(registry.interest());
+        is_used_up || *position > state.delivered || registry.is_empty()
     }
 
     /// Chooses the next slice of a history read (the batches that are delivered together), from batch `start` on, and
@@ -373,30 +372,57 @@ impl CatchUp {
         places.into_iter().map(|place| (place, request(place))).collect()
     }
 
-    /// Appends the matched events to the outboxes, watcher by watcher. A watcher whose outbox is full gets nothing, and
-    /// waits (is parked) until the outbox has room.
-    ///
-    /// As in etcd, the response header has the store's current revision, not that of the events. So the header's
-    /// revision is never below that of the watcher's "created" response.
-    fn deliver(&mut self, group: usize, window: &HistoryWindow, previous: &PreviousValues) {
-        let mut state = self.inner.state.borrow_mut();
-        let state: &mut HubState = &mut state;
+    /// Adds the matched events, which are all up to revision `through`, to the responses of their watchers. A watcher
+    /// whose outbox is full gets nothing, and waits (is parked) until the outbox has room.
+    async fn deliver(&mut self, group: usize, window: &HistoryWindow, previous: &PreviousValues, through: i64) {
+        let mut turn = Turn::new(&self.inner);
         let mut events = Vec::new();
         for deliveries in self.deliveries.by_watcher() {
             let watcher = deliveries[0].watcher;
-            let previous = state.wants_previous(watcher).then_some(previous);
-            events.clear();
-            events.extend(deliveries.iter().map(|one| event_at(window, (one.batch, one.event), previous)));
-            state.append_from_history(watcher, group, &events);
+            let encoded = {
+                let mut state = self.inner.state.borrow_mut();
+                state.check_permissions();
+                if !state.is_in_group(watcher, group) {
+                    continue;
+                }
+                let previous = state.wants_previous(watcher).then_some(previous);
+                events.clear();
+                events.extend(deliveries.iter().map(|one| event_at(window, (one.batch, one.event), previous)));
+                state.append_from_history(watcher, group, &events, through)
+            };
+            turn.spend(encoded).await;
+        }
+    }
+
+    /// Sends the responses that are due although the last slice had no events for them.
+    async fn end_due_responses(&self, group: usize) {
+        let mut turn = Turn::new(&self.inner);
+        let end_one = || self.inner.state.borrow_mut().end_due_response(group);
+        while let Some(encoded) = end_one() {
+            turn.spend(encoded).await;
         }
     }
 }
 
-/// Whether a group of watchers is done with the current history read, or continues with the next batches of that read.
-/// Holds the group's index.
-enum WindowProgress {
-    Finished(usize),
-    Continues(usize),
+/// Counts the events that were processed since the thread last did other work.
+struct Turn {
+    events: usize,
+    events_max: usize,
+}
+
+impl Turn {
+    fn new(inner: &Inner) -> Self {
+        Self { events: 0, events_max: inner.outbox.limits.deliveries_per_turn }
+    }
+
+    /// Regularly lets the thread do other work. Meanwhile watchers may leave their group, but none joins it.
+    async fn spend(&mut self, events: usize) {
+        self.events += events;
+        if self.events >= self.events_max {
+            self.events = 0;
+            tokio::task::yield_now().await;
+        }
+    }
 }
 
 /// Consecutive event batches of a history read that are delivered together, before the thread does other work.

@@ -15,6 +15,11 @@ use super::outbox::{OutboxHandle, SHARE_BYTES_MIN, Sink};
 /// lets a proxy replace the watch id with a longer one.
 const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024 - 16;
 
+/// What is left of that size for events, after the longest header and the longest watch id (a tag and ten bytes).
+pub(super) const RESPONSE_EVENT_BYTES_MAX: usize = RESPONSE_BYTES_MAX - HEADER_BYTES_MAX - 11;
+
+const HEADER_BYTES_MAX: usize = 56;
+
 const TAG_HEADER: u8 = 1 << 3 | 2;
 const TAG_WATCH_ID: u8 = 2 << 3;
 const TAG_FRAGMENT: u8 = 7 << 3;
@@ -29,13 +34,13 @@ pub(super) const FRAGMENT_FLAG: &[u8] = &[TAG_FRAGMENT, 1];
 /// A small buffer that needs no allocation. It is large enough for an encoded response header.
 #[derive(Clone, Copy)]
 pub(super) struct SmallBuffer {
-    bytes: [u8; 56],
+    bytes: [u8; HEADER_BYTES_MAX],
     length: usize,
 }
 
 impl SmallBuffer {
     fn new() -> Self {
-        Self { bytes: [0; 56], length: 0 }
+        Self { bytes: [0; HEADER_BYTES_MAX], length: 0 }
     }
 
     fn push(&mut self, byte: u8) {
@@ -161,26 +166,6 @@ impl ResponseShape<'_> {
         self.write_watch_id(|_| length += 1);
         length
     }
-}
-
-/// How many of the leading events go into the next response. A response has at least one whole revision, and further
-/// whole revisions as long as it stays within [`RESPONSE_BYTES_MAX`].
-pub(super) fn response_events(shape: ResponseShape<'_>, events: &[EventRef<'_>]) -> usize {
-    events_within(RESPONSE_BYTES_MAX - shape.base_length(), events)
-}
-
-/// How many of the leading events fit into `bytes_max`, in whole revisions. The first revision always fits.
-pub(super) fn events_within(bytes_max: usize, events: &[EventRef<'_>]) -> usize {
-    let mut length = 0;
-    let mut count = 0;
-    for revision in events.chunk_by(|left, right| left.event.revision.main == right.event.revision.main) {
-        length += revision.iter().map(EventRef::field_length).sum::<usize>();
-        if count > 0 && length > bytes_max {
-            break;
-        }
-        count += revision.len();
-    }
-    count
 }
 
 /// Appends the events as one response, or as several fragments. Returns the number of bytes appended.

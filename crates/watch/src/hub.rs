@@ -108,7 +108,7 @@ impl WatchHub {
         let bytes = shared.thread_bytes.get();
         if self.had_unread_bytes.replace(bytes > 0) || bytes > 0 {
             for (_, stream) in &mut self.inner.state.borrow_mut().streams {
-                stream.memory.record_unread(stream.outbox.encoded_bytes());
+                stream.memory.record_unread(stream.outbox.memory_bytes());
             }
         }
         bytes.min(bytes_max)

@@ -5,7 +5,8 @@
 //! outboxes of their streams. Threads share no state of connections.
 //!
 //! A watcher is *synced* when it has received everything that the hub has seen. An *unsynced* watcher reads history
-//! through a [`HistorySource`] until it has caught up.
+//! through a [`HistorySource`] until it has caught up. Its responses have the events of up to 1,000 revisions
+//! (`gathered.rs`).
 //!
 //! A synced watcher can meet three problems: its client does not read, its thread falls behind, or a value for
 //! `prev_kv` is not in memory. In each case the watcher becomes unsynced at the revision that it needs next. So no
@@ -19,6 +20,7 @@
 
 mod catch_up;
 mod encode;
+mod gathered;
 mod history;
 mod hub;
 mod lagging;
@@ -136,8 +138,10 @@ pub struct WatchLimits {
     /// Bytes of events in one thread's queue. Beyond this limit, as beyond `queue_batches`, the queue is dropped, and
     /// the thread's watchers read history instead.
     pub queue_bytes: usize,
-    /// Revisions per history read, which is also the maximum in one response. etcd's `watchBatchMaxRevs` is 1000, but
-    /// encoding that many at once would delay the thread's other requests by half a millisecond.
+    /// The memory of the events that one stream's unsynced watchers gather for their next responses. Beyond this limit,
+    /// a response is sent with the events that it has. The default leaves room for one response of 4 MiB.
+    pub gathered_bytes: usize,
+    /// Revisions of the store per history read. A response may have the events of many reads.
     pub history_revisions: usize,
     /// Events delivered to watchers before the thread does other work. A revision from history with more events is
     /// delivered in several steps.
@@ -163,6 +167,7 @@ impl Default for WatchLimits {
             chunk_bytes: 32 * 1024,
             queue_batches: 16_384,
             queue_bytes: 16 * 1024 * 1024,
+            gathered_bytes: 8 * 1024 * 1024,
             history_revisions: 250,
             deliveries_per_turn: 16_384,
             revision_deliveries: 500_000,

@@ -86,6 +86,8 @@ struct OutboxState {
     tail_events: u64,
     bytes: usize,
     messages: usize,
+    /// The memory of the events that the stream's unsynced watchers have gathered for their next responses.
+    gathered_bytes: usize,
     /// How many messages end in the chunk that the connection took last; see [`OutboxReceiver::last_messages`].
     last_messages: usize,
     is_inside_message: bool,
@@ -124,6 +126,7 @@ pub(super) fn outbox(shared: Rc<OutboxShared>, client: Option<SocketAddr>) -> (O
         tail_events: 0,
         bytes: 0,
         messages: 0,
+        gathered_bytes: 0,
         last_messages: 0,
         is_inside_message: false,
         receiver_waker: None,
@@ -334,10 +337,26 @@ impl OutboxHandle {
         self.state.borrow().is_full()
     }
 
-    /// The size of the queued responses, without the parts of streamed responses that are not encoded yet.
-    pub(super) fn encoded_bytes(&self) -> usize {
+    /// The size of the queued responses and gathered events, without the parts of streamed responses that are not
+    /// encoded yet.
+    pub(super) fn memory_bytes(&self) -> usize {
         let state = self.state.borrow();
-        state.bytes - state.streamed.iter().map(|(left, _)| left.bytes).sum::<usize>()
+        state.gathered_bytes + state.bytes - state.streamed.iter().map(|(left, _)| left.bytes).sum::<usize>()
+    }
+
+    /// Records that the gathered events of one watcher have changed from `before` to `now` bytes.
+    pub(super) fn count_gathered(&self, before: usize, now: usize) {
+        let mut state = self.state.borrow_mut();
+        state.gathered_bytes = state.gathered_bytes + now - before;
+        state.shared.thread_bytes.update(|bytes| bytes + now - before);
+    }
+
+    /// Whether gathered events may wait for further ones. No client can read them meanwhile, so they leave half of the
+    /// thread's limit to other responses.
+    pub(super) fn may_keep_gathered(&self) -> bool {
+        let OutboxState { shared, gathered_bytes, .. } = &*self.state.borrow();
+        *gathered_bytes <= shared.limits.gathered_bytes
+            && shared.thread_bytes.get() <= shared.thread_bytes_max.get() / 2
     }
 
     /// How many more bytes this stream may queue while the thread's unread watch events are at their limit. `None` if

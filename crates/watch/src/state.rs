@@ -5,7 +5,9 @@
 //! Unsynced watchers are grouped by the revision that they need next, which is never above `delivered + 1`. A watcher
 //! whose outbox is full is *parked*: it belongs to no group until the outbox has room.
 
-use std::collections::{BTreeMap, VecDeque};
+mod past_events;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,15 +20,11 @@ use kvorum_store::{EventBatch, Previous};
 use slab::Slab;
 
 use super::catch_up::CatchUpSignal;
-use super::encode::streamed::{MeasuredResponse, Place};
-use super::encode::{
-    EventRef, ResponseShape, SmallBuffer, append_control, append_events, events_within, header, header_field,
-    response_events,
-};
+use super::encode::{EventRef, ResponseShape, SmallBuffer, append_control, append_events, header, header_field};
+use super::gathered::GatheredEvents;
 use super::outbox::OutboxHandle;
 use super::pin::PinnedHistory;
 use super::publisher::{Published, PublisherShared, ThreadQueue};
-use super::slices::SlicedRevision;
 use super::{HeaderSource, WATCHER_BYTES, WatchConfig, WatchPermits, WatcherMemory};
 
 /// Watchers that need the same revision next.
@@ -37,6 +35,8 @@ pub(super) struct Group {
     /// Keeps the history from `position` on from being compacted. Set only if a watcher that was once synced has
     /// joined.
     pub(super) pin: Option<PinnedHistory>,
+    /// The watchers that have gathered events, each after the revision at which its response is due.
+    gathering: BTreeSet<(i64, u32)>,
 }
 
 /// Where a watcher is stored.
@@ -72,6 +72,14 @@ pub(super) struct Watcher {
     was_synced: bool,
     /// The revision of the event at which the watcher last found its outbox full; 0 if it never did.
     parked_at: i64,
+    /// The events of an unsynced watcher's next response.
+    gathered: Option<Box<GatheredEvents>>,
+    /// The latest revision at the watcher's creation: etcd would read the events up to it from history too. It is 0
+    /// once a response has ended where etcd's would not.
+    backlog_revision: i64,
+    /// Set while the watcher is unsynced only because a live revision was not in memory, or had to be streamed. In etcd
+    /// it would be synced, so it still gets one response for each revision.
+    keeps_up: bool,
 }
 
 /// What a watch id of a stream refers to.
@@ -264,7 +272,7 @@ impl HubState {
             let watches =
                 self.groups[self.synced].registry.watches().filter(|watch| watch.needs(batch.revision, omitted));
             for watcher in watches.map(|watch| watch.watcher).collect::<Vec<u32>>() {
-                self.unsync(watcher, batch.revision, pin);
+                self.read_live_revision(watcher, batch.revision, pin);
             }
         }
 
@@ -309,7 +317,7 @@ impl HubState {
             }
             // This thread must not wait for a previous value from the backend, and only history can be streamed.
             if missing || stream.outbox.must_stream(|| events.iter().map(EventRef::copied_length).sum()) {
-                self.unsync(group[0].watcher, batch.revision, pin);
+                self.read_live_revision(group[0].watcher, batch.revision, pin);
                 continue;
             }
 
@@ -342,16 +350,26 @@ impl HubState {
     }
 
     fn insert_into_group(&mut self, watch: Watch, group: usize) {
-        let watcher = watch.watcher as usize;
+        let number = watch.watcher;
         let slot = self.groups[group].registry.insert(watch);
-        self.watchers[watcher].location = WatcherLocation::Group { group, slot };
-        self.watchers[watcher].was_synced |= group == self.synced;
+        let watcher = &mut self.watchers[number as usize];
+        watcher.location = WatcherLocation::Group { group, slot };
+        if group == self.synced {
+            assert!(watcher.gathered.is_none(), "a watcher becomes synced only after all its events were sent");
+            (watcher.was_synced, watcher.keeps_up) = (true, false);
+        }
+        self.groups[group].gathering.extend(watcher.gathered.as_ref().map(|gathered| (gathered.due_revision, number)));
     }
 
     /// Removes a watcher from its group or its stream's parked watchers.
     fn take(&mut self, watcher: u32) -> Watch {
         match self.watchers[watcher as usize].location {
-            WatcherLocation::Group { group, slot } => self.groups[group].registry.remove(slot),
+            WatcherLocation::Group { group, slot } => {
+                if let Some(gathered) = &self.watchers[watcher as usize].gathered {
+                    self.groups[group].gathering.remove(&(gathered.due_revision, watcher));
+                }
+                self.groups[group].registry.remove(slot)
+            }
             WatcherLocation::Parked => {
                 let stream = self.watchers[watcher as usize].stream;
                 let (_, watch) =
@@ -364,6 +382,12 @@ impl HubState {
     fn unsync(&mut self, watcher: u32, position: i64, pin: Option<&PinnedHistory>) {
         let watch = self.take(watcher);
         self.add_unsynced(watch, position, pin);
+    }
+
+    /// Lets a synced watcher whose client keeps up read `revision` from history.
+    fn read_live_revision(&mut self, watcher: u32, revision: i64, pin: Option<&PinnedHistory>) {
+        self.unsync(watcher, revision, pin);
+        self.watchers[watcher as usize].keeps_up = true;
     }
 
     /// Takes an unsynced watcher out of its group until its outbox has room. The watcher then resumes at revision
@@ -384,6 +408,7 @@ impl HubState {
         stream.outbox.notify_when_roomy(index);
         self.watchers[watcher as usize].location = WatcherLocation::Parked;
         self.watchers[watcher as usize].parked_at = position;
+        self.watchers[watcher as usize].keeps_up = false;
     }
 
     /// Parks all watchers of a group again, if each would be parked at its first event after a history read. That is so
@@ -549,6 +574,9 @@ impl HubState {
             location: WatcherLocation::Parked,
             was_synced: false,
             parked_at: 0,
+            gathered: None,
+            backlog_revision: self.delivered,
+            keeps_up: false,
         });
         self.streams[stream].memory.add(added.memory_bytes());
 
@@ -682,8 +710,10 @@ impl HubState {
         self.after_removal();
     }
 
-    /// Deletes a watcher from this thread. The caller must already have taken it out of event delivery.
+    /// Deletes a watcher from this thread, with the events that it has gathered. The caller must already have taken it
+    /// out of event delivery.
     fn forget(&mut self, watcher: u32) -> Watcher {
+        self.take_gathered(watcher);
         let removed = self.watchers.remove(watcher as usize);
         self.streams[removed.stream].memory.remove(removed.memory_bytes());
         removed
@@ -805,91 +835,11 @@ impl HubState {
         }
     }
 
-    /// Appends events from history for one watcher, in as few responses as their size allows. The watcher leaves its
-    /// group at the first revision that does not fit into its outbox.
-    pub(super) fn append_from_history(&mut self, number: u32, group: usize, events: &[EventRef<'_>]) {
-        let watcher = &mut self.watchers[number as usize];
-        let stream = &self.streams[watcher.stream];
-        let first_revision = events[0].event.revision.main;
-        if stream.outbox.is_full() {
-            return self.park(number, group, first_revision);
-        }
-        if stream.outbox.must_stream(|| events[..events_within(0, events)].iter().map(EventRef::field_length).sum()) {
-            // Memory has become scarce during this delivery. The next read streams the revision.
-            let pin = self.groups[group].pin.clone();
-            return self.unsync(number, first_revision, pin.as_ref());
-        }
-        let fitting = stream.outbox.scarce_room().map_or(events.len(), |room| events_within(room, events));
-        let (mut events, left) = events.split_at(fitting);
-
-        self.queue.counters.add_events(events.len() as u64);
-        let field = header_field(&*self.header, self.delivered);
-        watcher.last_event_revision =
-            events.last().map_or(watcher.last_event_revision, |last| last.event.revision.main);
-
-        let shape = watcher.begin_response(&field, &self.config);
-        while !events.is_empty() {
-            let (response, rest) = events.split_at(response_events(shape, events));
-            append_events(&stream.outbox, shape, response);
-            events = rest;
-        }
-        if let Some(first) = left.first() {
-            self.park(number, group, first.event.revision.main);
-        }
-    }
-
-    /// Whether a watcher is still in a group whose history is being delivered. No watcher joins such a group, so a
-    /// reused watcher number cannot be mistaken for the original watcher.
-    fn is_in_group(&self, watcher: u32, group: usize) -> bool {
-        let location = self.watchers.get(watcher as usize).map(|watcher| watcher.location);
-        matches!(location, Some(WatcherLocation::Group { group: current, .. }) if current == group)
-    }
-
     /// Whether the watcher with the highest id of a stream, which is normally its newest, is reading history.
     pub(super) fn is_newest_unsynced(&self, stream: usize) -> bool {
         let Some(WatchEntry::Live(watcher)) = self.streams[stream].watches.values().next_back() else { return false };
         let location = self.watchers[*watcher as usize].location;
         matches!(location, WatcherLocation::Group { group, .. } if group != self.synced)
-    }
-
-    /// Begins to measure a watcher's response to a large revision.
-    pub(super) fn begin_large(&self, watch: Watch, first: Place) -> MeasuredResponse {
-        let watcher = &self.watchers[watch.watcher as usize];
-        let header_field = &header_field(&*self.header, self.delivered);
-        let fragment_bytes = watcher.wants_fragments.then_some(self.config.fragment_bytes);
-        MeasuredResponse::new(watch, ResponseShape { header_field, watch_id: watcher.watch_id, fragment_bytes }, first)
-    }
-
-    /// Parks a watcher before `revision`, if the watcher is still in the group and its outbox is full.
-    pub(super) fn park_if_full(&mut self, watcher: u32, group: usize, revision: i64) {
-        if self.is_in_group(watcher, group) && self.streams[self.watchers[watcher as usize].stream].outbox.is_full() {
-            self.park(watcher, group, revision);
-        }
-    }
-
-    /// Appends the response to a large revision, unless its watcher has left the group or lost its permission.
-    pub(super) fn append_large(
-        &mut self,
-        watcher: u32,
-        group: usize,
-        revision: i64,
-        response: MeasuredResponse,
-        sliced: &Rc<SlicedRevision>,
-    ) {
-        self.check_permissions();
-        if !self.is_in_group(watcher, group) {
-            return;
-        }
-        if !response.fits_into_grpc() {
-            return self.cancel_too_large(watcher, revision);
-        }
-
-        let watcher = &mut self.watchers[watcher as usize];
-        watcher.last_event_revision = revision;
-        watcher.progress_due = watcher.progress_due.and(Some(false));
-        let (size, frames) = response.stream(Rc::clone(sliced));
-        self.streams[watcher.stream].outbox.append_streamed(size, Box::new(frames));
-        self.queue.counters.add_events(size.events as u64);
     }
 
     pub(super) fn wants_previous(&self, watcher: u32) -> bool {

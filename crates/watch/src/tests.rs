@@ -7,6 +7,7 @@ mod chance;
 mod chance_with_store;
 mod large;
 mod pins;
+mod responses;
 mod rules;
 mod streams;
 mod world;

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use kvorum_store::watch::{Deliveries, Interest, Watch};
 use kvorum_store::{EventBatch, Revision};
 
+use super::Turn;
 use crate::encode::streamed::{MeasuredResponse, Place};
 use crate::history::{HistoryFailure, HistorySource, HistoryWindow, SliceRequest};
 use crate::hub::Inner;
@@ -57,15 +58,14 @@ struct LargeDelivery<'a> {
     group: usize,
     watches: BTreeMap<u32, Watch>,
     responses: BTreeMap<u32, MeasuredResponse>,
-    /// The events that were processed since the thread last did other work.
-    events_of_turn: usize,
+    turn: Turn,
 }
 
 impl<'a> LargeDelivery<'a> {
     fn new(inner: &'a Inner, group: usize) -> Self {
         let state = inner.state.borrow();
         let watches = state.groups[group].registry.watches().map(|watch| (watch.watcher, watch.clone())).collect();
-        Self { inner, group, watches, responses: BTreeMap::new(), events_of_turn: 0 }
+        Self { inner, group, watches, responses: BTreeMap::new(), turn: Turn::new(inner) }
     }
 
     fn interest_in_previous(&self) -> Interest {
@@ -95,11 +95,12 @@ impl<'a> LargeDelivery<'a> {
             for of_watcher in deliveries.by_watcher() {
                 let watcher = of_watcher[0].watcher;
                 let first = Place { slice: number, event: of_watcher[0].event as usize };
-                let begin = || self.inner.state.borrow().begin_large(self.watches[&watcher].clone(), first);
+                let begin =
+                    || self.inner.state.borrow().begin_large(self.watches[&watcher].clone(), slice.revision, first);
                 let response = self.responses.entry(watcher).or_insert_with(begin);
                 of_watcher.iter().for_each(|delivery| response.add(&slice.events[delivery.event as usize]));
             }
-            self.spend(step + deliveries.len()).await;
+            self.turn.spend(step + deliveries.len()).await;
         }
     }
 
@@ -114,17 +115,8 @@ impl<'a> LargeDelivery<'a> {
         // In this order, a stream with many watchers of single keys needs each slice once.
         responses.sort_by_key(|(_, response)| response.first.slice);
         for (watcher, response) in responses {
-            self.inner.state.borrow_mut().append_large(watcher, self.group, revision, response, &sliced);
-            self.spend(RESPONSE_COST_EVENTS).await;
-        }
-    }
-
-    /// Counts processed events, and regularly lets the thread do other work.
-    async fn spend(&mut self, events: usize) {
-        self.events_of_turn += events;
-        if self.events_of_turn >= self.inner.outbox.limits.deliveries_per_turn {
-            self.events_of_turn = 0;
-            tokio::task::yield_now().await;
+            let encoded = self.inner.state.borrow_mut().append_large(watcher, self.group, revision, response, &sliced);
+            self.turn.spend(RESPONSE_COST_EVENTS + encoded).await;
         }
     }
 }

@@ -20,7 +20,7 @@ struct Expectation {
     request: WatchCreateRequest,
     /// The next revision that the watch may receive.
     next: i64,
-    /// The header revision of the last response.
+    /// The header revision of the last response with events.
     header: i64,
     canceled: bool,
 }
@@ -60,7 +60,7 @@ impl Reader {
         if response.created {
             let request = self.created.pop_front().expect("the client created a watch");
             let next = if request.start_revision == 0 { header + 1 } else { request.start_revision };
-            let watch = Expectation { request, next, header, canceled: false };
+            let watch = Expectation { request, next, header: 0, canceled: false };
             assert!(self.watches.insert(response.watch_id, watch).is_none());
             return;
         }
@@ -86,6 +86,7 @@ impl Reader {
         assert!(last <= header, "a header covers its events");
         assert_eq!(seen, watch.expected(&store.batches, last), "watch {} next {}", response.watch_id, watch.next);
         watch.next = last + 1;
+        assert_eq!(watch.expected(&store.batches, header), [], "no header runs ahead of the events");
         for event in &response.events {
             check_previous(&store.batches, event, watch.request.prev_kv);
         }
@@ -129,6 +130,7 @@ fn random_limits(random: &mut Random) -> WatchLimits {
         chunk_bytes: 1 + random.below(400) as usize,
         queue_batches: 1 + random.below(10) as usize,
         history_revisions: 1 + random.below(30) as usize,
+        gathered_bytes: 1 << random.between(6, 14),
         deliveries_per_turn: 1 + random.below(20).min(random.below(20)) as usize,
         revision_deliveries: 1 << random.below(8),
         moves_per_turn: 1 + random.below(5) as usize,
@@ -228,6 +230,7 @@ async fn run_seed(seed: u64) {
     }
     let statistics = world.publisher.statistics();
     assert_eq!((statistics.watchers, statistics.slow_watchers, statistics.pending_events), (live, 0, 0));
+    assert_eq!(world.hub.inner.outbox.thread_bytes.get(), 0);
 }
 
 #[test]

@@ -57,13 +57,13 @@ fn a_watch_from_the_past_reads_history_then_live_events() {
         let mut headers = Vec::new();
         while seen.len() < 1250 {
             let response = client.next().await;
-            assert!(response.events.len() <= 250);
+            assert!(response.events.len() <= 1000);
             headers.push(revision_of(&response));
             seen.extend(mod_revisions(&response.events));
             assert!(headers.last() >= seen.last(), "the header covers the events");
         }
         assert_eq!(seen, (1..=1250).map(|n| 2 * n).collect::<Vec<i64>>());
-        assert_eq!(headers, [2501; 10], "headers are never below that of the created response");
+        assert_eq!(headers, [2501; 2], "as in etcd, the headers have the store's revision");
         world.put("a", "live");
         assert_eq!(mod_revisions(&client.next().await.events), [2502]);
         client.silent().await;
