@@ -329,7 +329,7 @@ impl Drop for Watch {
 #[non_exhaustive]
 pub struct WatchResponse {
     /// Without events, `revision` is the watch's progress: every event up to it has been delivered. With events, it is
-    /// the store's revision, and the watch has progressed to the last event.
+    /// at least that of the last event, and the watch has progressed to the last event.
     pub header: ResponseHeader,
     /// Events in order. All events of one revision come in one answer, however large it is.
     pub events: Vec<Event>,

@@ -146,7 +146,10 @@ impl WatchProtocol {
 
         let header = message.header.unwrap_or_default();
         let last_event = message.events.last();
-        active.is_synced = !message.fragment && last_event.is_none_or(|last| last.revision() == header.revision);
+        // A live answer has one revision, which is new and is that of its header. The last event alone proves nothing:
+        // Kvorum puts its revision into the header of an answer from history that it must end early.
+        let is_live = |first: &Event| first.revision() == header.revision && header.revision >= active.start.revision;
+        active.is_synced = !message.fragment && message.events.first().is_none_or(is_live);
         let mut must_leave_stream = stream_state.is_draining && entry.resumes && !message.fragment;
 
         if last_event.is_none() && !message.fragment && entry.fragments.is_empty() {
