@@ -31,6 +31,10 @@ pub const RANGE_SLICE_BYTES: usize = 64 * 1024;
 /// slices.
 pub const JSON_SLICE_BYTES: usize = 16 * 1024;
 
+/// A message of a JSON stream is one chunk of HTTP/1.1 if it fits into a thread's part of the memory budget, or into
+/// this size: a little more than a watch response of 4 MiB is expected to take in JSON.
+pub const JSON_CHUNK_BYTES_FLOOR: usize = 10 * 1024 * 1024;
+
 /// A request of which at least this much has arrived must be complete within [`LARGE_MESSAGE_TIME_MAX`].
 pub const LARGE_MESSAGE_BYTES_MIN: usize = 64 * 1024;
 

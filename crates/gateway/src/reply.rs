@@ -16,7 +16,7 @@ const KEPT_BYTES_MIN: usize = 256;
 const KEPT_MESSAGES_MAX: usize = 16;
 const KEPT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// JSON of this length or more is shared by all replies that contain it. Less is copied.
+/// A message of this length or more is kept by reference. A shorter one is copied.
 const SHARED_BYTES_MIN: usize = 16 * 1024;
 
 /// Converts one reply: a single message, or a stream of them.
@@ -42,6 +42,12 @@ impl ReplyWriter {
         Self { fields, is_stream, head: Vec::new(), message: None }
     }
 
+    /// About how much JSON is still missing of a message that has begun; 0 between two messages.
+    #[must_use]
+    pub fn expected_bytes(&self) -> usize {
+        self.message.as_ref().map_or(0, |message| expected_json_bytes(message.left))
+    }
+
     /// Appends the JSON for the next bytes of the reply. A frame may arrive in any number of pieces.
     pub fn write(&mut self, mut bytes: Bytes, latest: &mut LatestConversions, json: &mut Json) {
         loop {
@@ -54,7 +60,7 @@ impl ReplyWriter {
                 };
                 let is_complete = match kept {
                     Some(kept) => {
-                        json.push(kept);
+                        json.last.push_str(kept);
                         message.writer.skip_content(&mut json.last)
                     }
                     None => message.writer.write(&now, &mut json.last),
@@ -65,6 +71,8 @@ impl ReplyWriter {
                 self.message = None;
                 if self.is_stream {
                     json.last.push_str("}\n");
+                    let line = json.take_last();
+                    json.lines.push_back(line);
                 }
             }
             let now = bytes.split_to((HEAD_BYTES - self.head.len()).min(bytes.len()));
@@ -72,6 +80,7 @@ impl ReplyWriter {
             let Some((_, length)) = parse_head(&self.head) else { return };
             self.head.clear();
             if self.is_stream {
+                json.reserve(expected_json_bytes(length.min(bytes.len())));
                 json.last.push_str("{\"result\":");
             }
             let writer = Writer::new(self.fields, length, self.is_stream, &mut json.last);
@@ -80,34 +89,45 @@ impl ReplyWriter {
     }
 }
 
-/// JSON in pieces, because long ones are shared.
+/// Base64 adds a third to keys and values. The names of fields add more, and much more if the values are small.
+fn expected_json_bytes(message_bytes: usize) -> usize {
+    message_bytes.saturating_mul(2)
+}
+
+/// The JSON that is converted and not taken yet. No piece of it has parts of two messages, because clients such as
+/// etcd3gw parse each piece that they receive by itself.
 #[derive(Default)]
 pub struct Json {
-    pieces: VecDeque<Bytes>,
+    /// Each ends a message of a stream, with its newline.
+    lines: VecDeque<Bytes>,
+    /// What follows the last newline.
     last: String,
 }
 
 impl Json {
-    fn push(&mut self, json: &Bytes) {
-        if json.len() < SHARED_BYTES_MIN {
-            return self.last.push_str(str::from_utf8(json).expect("JSON is text"));
-        }
-        self.end_piece();
-        self.pieces.push_back(json.clone());
+    /// Removes the first piece that ends a message of a stream.
+    pub fn take_line(&mut self) -> Option<Bytes> {
+        self.lines.pop_front()
     }
 
-    fn end_piece(&mut self) {
-        if !self.last.is_empty() {
-            self.pieces.push_back(std::mem::take(&mut self.last).into());
-        }
-    }
-
-    /// Removes the first piece.
+    /// Removes the first piece, even if its message continues.
     pub fn take(&mut self) -> Option<Bytes> {
-        if self.pieces.is_empty() {
-            self.end_piece();
-        }
-        self.pieces.pop_front()
+        self.take_line().or_else(|| (!self.last.is_empty()).then(|| self.take_last()))
+    }
+
+    /// The length of what follows the last newline.
+    #[must_use]
+    pub fn unfinished_bytes(&self) -> usize {
+        self.last.len()
+    }
+
+    /// Makes room for so many more bytes of the current message, so that it is not copied as it grows.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.last.reserve(bytes);
+    }
+
+    fn take_last(&mut self) -> Bytes {
+        std::mem::take(&mut self.last).into()
     }
 }
 
@@ -119,7 +139,7 @@ struct Conversion {
     fields: Fields,
     message: Bytes,
     /// Without the opening bracket.
-    json: Bytes,
+    json: String,
 }
 
 impl Conversion {
@@ -130,7 +150,7 @@ impl Conversion {
 
 impl LatestConversions {
     /// Returns the JSON of a whole message without its opening bracket. `None` if that cannot be kept.
-    fn convert(&mut self, fields: Fields, message: &Bytes) -> Option<&Bytes> {
+    fn convert(&mut self, fields: Fields, message: &Bytes) -> Option<&str> {
         let is_same = |kept: &Conversion| std::ptr::eq(kept.fields, fields) && kept.message == message;
         if let Some(index) = self.0.iter().position(is_same) {
             return Some(&self.0[index].json);
@@ -139,7 +159,7 @@ impl LatestConversions {
         if message.len() > KEPT_BYTES_MAX / 3 {
             return None;
         }
-        let json = content(fields, message, true)?.into();
+        let json = content(fields, message, true)?;
         // A small message is part of a larger buffer, which must not be kept for it.
         let message = if message.len() < SHARED_BYTES_MIN { Bytes::copy_from_slice(message) } else { message.clone() };
         let new = Conversion { fields, message, json };
@@ -151,7 +171,7 @@ impl LatestConversions {
         let count = self.0.iter().take(KEPT_MESSAGES_MAX - 1).take_while(has_room).count();
         self.0.truncate(count);
         self.0.push_front(new);
-        self.0.front().map(|kept| &kept.json)
+        self.0.front().map(|kept| kept.json.as_str())
     }
 }
 
@@ -180,22 +200,25 @@ mod tests {
             for piece in bytes.chunks(size) {
                 writer.write(Bytes::copy_from_slice(piece), &mut latest, &mut json);
             }
-            pieces(&mut json).concat()
+            pieces(&mut json)
         };
         for size in [1, 4, 5, 6, 7, 100] {
-            let lines = "{\"result\":{\"ID\":\"1\",\"TTL\":\"3\"}}\n{\"result\":{}}\n\
-                         {\"result\":{\"ID\":\"2\",\"TTL\":\"3\"}}\n";
-            assert_eq!(convert(&frames, size, true), lines.as_bytes(), "pieces of {size}");
-            assert_eq!(convert(&frame_of(&message(1)), size, false), br#"{"ID":"1","TTL":"3"}"#);
+            let lines = [
+                "{\"result\":{\"ID\":\"1\",\"TTL\":\"3\"}}\n",
+                "{\"result\":{}}\n",
+                "{\"result\":{\"ID\":\"2\",\"TTL\":\"3\"}}\n",
+            ];
+            assert_eq!(convert(&frames, size, true), lines, "pieces of {size}");
+            assert_eq!(convert(&frame_of(&message(1)), size, false), [r#"{"ID":"1","TTL":"3"}"#]);
         }
     }
 
     /// The value of a long event arrives as a piece of its own.
     #[test]
-    fn watchers_of_the_same_key_share_long_json() {
+    fn watchers_of_the_same_key_share_the_conversion_of_a_value() {
         let fields = method("/etcdserverpb.Watch/Watch").expect("a method").response;
         let mut latest = LatestConversions::default();
-        for (value_bytes, is_shared) in [(300, false), (50_000, true), (5_000_000, false)] {
+        for (value_bytes, is_shared) in [(100, false), (300, true), (50_000, true), (5_000_000, false)] {
             let kv = KeyValue { key: "a".into(), value: vec![7; value_bytes].into(), ..KeyValue::default() };
             let kv_bytes = kvorum_api::prost::Message::encoded_len(&kv);
             let event = Event { kv: Some(kv), ..Event::default() };
@@ -215,8 +238,9 @@ mod tests {
             assert_eq!(second.concat(), whole.concat());
             assert!(second.concat().starts_with(br#"{"result":{"watch_id":"2","events":[{"kv":{"key":"YQ==","#));
             assert!(second.concat().ends_with(b"\"}}]}}\n"));
-            let shared = first.iter().any(|piece| second.iter().any(|other| other.as_ptr() == piece.as_ptr()));
-            assert_eq!(shared, is_shared, "a value of {value_bytes} bytes");
+            assert_eq!((first.len(), second.len()), (1, 1), "a message is one piece");
+            let kept = latest.0.iter().filter(|kept| kept.message.len() == kv_bytes).count();
+            assert_eq!(kept, usize::from(is_shared), "a value of {value_bytes} bytes");
         }
         assert!(latest.0.iter().map(Conversion::bytes).sum::<usize>() <= KEPT_BYTES_MAX);
     }

@@ -7,6 +7,7 @@ pub mod http1;
 pub mod http2;
 
 mod body;
+mod chunks;
 mod gateway;
 mod member_health;
 mod pages;

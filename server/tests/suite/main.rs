@@ -1,6 +1,7 @@
 //! Tests of whole members. Those in `../http2` are a program of their own, because they use up the process's sockets.
 
 mod audit;
+mod chunks;
 mod command_line;
 mod embed;
 mod failure;

@@ -1,4 +1,5 @@
-//! Plain HTTP requests. Each uses its own connection, and an old version of HTTP, in which a response ends with it.
+//! Plain HTTP requests. Each uses its own connection. Except for [`Chunks`], it uses an old version of HTTP, in which a
+//! response ends with the connection.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -85,5 +86,56 @@ pub fn read_body(response: &mut impl Read) -> String {
         // Go's server sometimes resets a connection after the end of the response.
         Err(error) if error.kind() != ErrorKind::ConnectionReset => panic!("cannot read the response: {error}"),
         _ => body,
+    }
+}
+
+/// The chunks of a response in HTTP/1.1, as they were on the wire. The iterator ends with the last chunk, and panics if
+/// the connection ends before it.
+#[derive(Debug)]
+pub struct Chunks<R = BufReader<TcpStream>> {
+    pub code: u16,
+    body: R,
+}
+
+impl Chunks {
+    /// Sends a POST request.
+    ///
+    /// # Panics
+    /// If there is no response with chunks.
+    pub fn post(url: &str, path: &str, body: &str) -> Self {
+        let mut socket = TcpStream::connect(url.trim_start_matches("http://")).expect("the port is open");
+        socket.set_read_timeout(Some(LONG)).expect("a socket has a timeout");
+        let request =
+            format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        socket.write_all(request.as_bytes()).expect("the request is sent");
+        Self::of(BufReader::new(socket))
+    }
+}
+
+impl<R: BufRead> Chunks<R> {
+    /// Reads the head of a response.
+    ///
+    /// # Panics
+    /// If the response has no chunks.
+    pub fn of(mut response: R) -> Self {
+        let lines = response.by_ref().lines().map(|line| line.expect("a response"));
+        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        assert!(head.iter().any(|line| line == "Transfer-Encoding: chunked"), "{head:?}");
+        let code = head[0].split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status code");
+        Self { code, body: response }
+    }
+}
+
+impl<R: BufRead> Iterator for Chunks<R> {
+    type Item = String;
+
+    fn next(&mut self) -> Option<String> {
+        let mut line = String::new();
+        self.body.read_line(&mut line).expect("a further chunk");
+        let length = usize::from_str_radix(line.trim_end(), 16).expect("the length of a chunk");
+        let mut chunk = vec![0; length + "\r\n".len()];
+        self.body.read_exact(&mut chunk).expect("the whole chunk");
+        chunk.truncate(length);
+        (length > 0).then(|| String::from_utf8(chunk).expect("a chunk is text"))
     }
 }

@@ -26,6 +26,7 @@ use kvorum_net::grpc::{CallHeaders, parse_timeout};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::body::{Interrupted, RequestBody, ResponseBody, discard};
+use super::chunks::{Collection, Framing, split_newline};
 use super::context::HttpContext;
 use super::shared_stream::SharedStream;
 use crate::front::services::watch::WatchStreams;
@@ -59,6 +60,7 @@ pub async fn serve(
     head: &Parts,
     admission: Admission<'_>,
     body: RequestBody,
+    framing: Framing,
 ) -> Response<ResponseBody> {
     let Some(method) = routes::find(path).and_then(GrpcMethod::from_path) else {
         discard(body);
@@ -69,12 +71,12 @@ pub async fn serve(
         discard(body);
         return failure(context, &Status::new(Code::Unimplemented, "Method Not Allowed"), false);
     }
-    let mut reply = match begin(context, method, &head.headers, admission, body).await {
+    let mut reply = match begin(context, method, &head.headers, admission, body, framing).await {
         Ok(reply) => reply,
         Err(status) => return failure(context, &status, false),
     };
     let mut response = match poll_fn(|context| reply.poll_json(context)).await {
-        None => return Response::new(ResponseBody::empty()),
+        None => return Response::new(ResponseBody::Stream(Box::pin(reply))),
         Some(Ok(json)) => Response::new(reply.into_body(json)),
         Some(Err(status)) => return failure(context, &status, reply.is_stream),
     };
@@ -91,6 +93,7 @@ async fn begin(
     headers: &HeaderMap,
     admission: Admission<'_>,
     body: RequestBody,
+    framing: Framing,
 ) -> Result<GatewayReply, Status> {
     let HttpContext { dispatcher, config, info, account, client } = context;
     if account.is_full() {
@@ -149,8 +152,10 @@ async fn begin(
         json: Json::default(),
         converted: None,
         is_stream,
+        collection: (is_stream && framing == Framing::Chunks).then(Collection::default),
+        is_inside_message: false,
         takes_lock: matches!(method, GrpcMethod::Lock | GrpcMethod::Campaign),
-        first: None,
+        unsent: None,
         client: client.clone(),
         account: Rc::clone(account),
         _permit: permit,
@@ -191,7 +196,15 @@ fn deadline(timeout: &HeaderValue) -> Result<Option<Instant>, Status> {
 
 /// A failed call. In a stream, the error has the form of a message.
 fn failure(context: &HttpContext, status: &Status, is_stream: bool) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::whole(error_json(status, is_stream), &context.account));
+    let json = error_json(status, is_stream);
+    let mut response = Response::new(match is_stream {
+        // As from etcd, the error of a stream is a chunk even if no message precedes it.
+        true => ResponseBody::Stream(Box::pin(futures_util::stream::iter([Ok(Payload::new(
+            json.into(),
+            &context.account,
+        ))]))),
+        false => ResponseBody::whole(json, &context.account),
+    });
     *response.status_mut() = StatusCode::from_u16(status::http_status(status.code)).expect("a valid status");
     response.headers_mut().insert(CONTENT_TYPE, JSON);
     if status.code == Code::Unauthenticated
@@ -218,10 +231,14 @@ struct GatewayReply {
     /// Counts the piece of the reply from which `json` was made.
     converted: Option<Charge>,
     is_stream: bool,
+    /// `None` unless each message must be one chunk.
+    collection: Option<Collection>,
+    /// Whether a part of a message was sent, and its rest was not.
+    is_inside_message: bool,
     /// A client that has gone must not get the lock.
     takes_lock: bool,
-    /// The beginning of the reply, until it is sent.
-    first: Option<Bytes>,
+    /// What is sent next: the beginning of the reply, or the newline after a long message.
+    unsent: Option<Bytes>,
     /// The connection, if it does not report by itself that the client has gone.
     client: Option<SharedStream>,
     account: Rc<Account>,
@@ -233,33 +250,59 @@ impl GatewayReply {
     fn poll_json(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         self.watches.poll(context);
         loop {
-            if let Some(json) = self.json.take() {
-                return Poll::Ready(Some(Ok(json)));
-            }
-            self.converted = None;
-            let Some(replies) = &mut self.replies else { return Poll::Ready(None) };
-            let part = match replies.poll_next(context) {
-                Poll::Ready(part) => part,
-                Poll::Pending => {
-                    ready!(
-                        self.client
-                            .as_ref()
-                            .map_or(Poll::Pending, |client| client.poll_closed_by_client(self.takes_lock, context))
-                    );
+            let part = match self.poll_converted(context) {
+                Poll::Ready(Some(json)) => return Poll::Ready(Some(Ok(json))),
+                Poll::Ready(None) => match &mut self.replies {
+                    Some(replies) => replies.poll_next(context),
+                    None => return Poll::Ready(None),
+                },
+                Poll::Pending => Poll::Pending,
+            };
+            let part = match (part, &self.client) {
+                (Poll::Ready(part), _) => part,
+                (Poll::Pending, None) => return Poll::Pending,
+                (Poll::Pending, Some(client)) => {
+                    ready!(client.poll_closed_by_client(self.takes_lock, context));
                     ReplyPart::End(Err(Status::canceled()))
                 }
             };
+
             match part {
-                ReplyPart::Piece(piece) => {
-                    let (piece, held) = piece.into_parts();
-                    self.converted = Some(held);
-                    LATEST.with_borrow_mut(|latest| self.writer.write(piece, latest, &mut self.json));
-                }
+                ReplyPart::Piece(piece) => self.convert(piece),
                 ReplyPart::End(result) => {
-                    self.replies = None;
+                    // The part of a message that was being collected is never sent.
+                    (self.replies, self.collection, self.json) = (None, None, Json::default());
                     return Poll::Ready(result.err().map(Err));
                 }
             }
+        }
+    }
+
+    /// Takes JSON that may be sent; `None` if more of the reply must be converted first.
+    fn poll_converted(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        if let Some(line) = self.json.take_line() {
+            self.collection = self.collection.take().map(|_| Collection::Undecided);
+            return Poll::Ready(Some(line));
+        }
+
+        self.converted = None;
+        if let Some(collection) = &mut self.collection
+            && self.json.unfinished_bytes() > 0
+            && ready!(collection.poll_keep(&mut self.json, self.writer.expected_bytes(), &self.account, context))
+        {
+            return Poll::Ready(None);
+        }
+        Poll::Ready(self.json.take())
+    }
+
+    fn convert(&mut self, piece: Payload) {
+        let (piece, held) = piece.into_parts();
+        self.converted = Some(held);
+        LATEST.with_borrow_mut(|latest| self.writer.write(piece, latest, &mut self.json));
+
+        let may_need_grant = self.collection.is_some() && self.json.unfinished_bytes() > 0;
+        if let Some(replies) = self.replies.as_mut().filter(|_| may_need_grant) {
+            replies.hold_back();
         }
     }
 
@@ -276,7 +319,7 @@ impl GatewayReply {
                 Poll::Pending => break,
             }
         }
-        self.first = Some(json.into());
+        self.unsent = Some(json.into());
         ResponseBody::Stream(Box::pin(self))
     }
 }
@@ -286,16 +329,20 @@ impl Stream for GatewayReply {
     type Item = Result<Payload, Interrupted>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let json = match self.first.take() {
+        let mut json = match self.unsent.take() {
             Some(json) => json,
             None => match ready!(self.poll_json(context)) {
                 None => return Poll::Ready(None),
                 Some(Ok(json)) => json,
-                Some(Err(status)) if self.is_stream => error_json(&status, true).into(),
+                Some(Err(status)) if self.is_stream && !self.is_inside_message => error_json(&status, true).into(),
                 // The client must not take the first part for the whole.
                 Some(Err(_)) => return Poll::Ready(Some(Err(Interrupted))),
             },
         };
+        self.is_inside_message = !json.ends_with(b"\n");
+        if self.collection.is_some() {
+            self.unsent = split_newline(&mut json);
+        }
         Poll::Ready(Some(Ok(Payload::new(json, &self.account))))
     }
 }
@@ -452,8 +499,10 @@ mod tests {
             json: Json::default(),
             converted: None,
             is_stream: false,
+            collection: None,
+            is_inside_message: false,
             takes_lock: false,
-            first: None,
+            unsent: None,
             client: None,
             account,
             _permit: Arc::new(Semaphore::new(1)).try_acquire_owned().expect("there is one"),

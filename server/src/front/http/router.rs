@@ -4,12 +4,13 @@ use std::future::poll_fn;
 
 use bytes::Bytes;
 use http::request::Parts;
-use http::{Method, Response, StatusCode};
+use http::{Method, Response, StatusCode, Version};
 use kvorum_api::EtcdError;
 use kvorum_net::pages::{compress_metrics, failure, redirect_to_clean_path};
 use kvorum_telemetry::activity::failures;
 
 use super::body::{RequestBody, ResponseBody, discard};
+use super::chunks::Framing;
 use super::context::{HttpContext, count_failure, gateway_route, refuse};
 use super::{gateway, pages};
 use crate::front::transport::{PortContent, allow_origin};
@@ -53,7 +54,8 @@ pub async fn answer(context: &HttpContext, head: &Parts, body: RequestBody) -> R
             whole(redirect)
         }
         (_, Some(path)) if config.gateway_calls.is_some() => {
-            gateway::serve(context, &path, head, admission, body).await
+            let framing = if head.version == Version::HTTP_11 { Framing::Chunks } else { Framing::Other };
+            gateway::serve(context, &path, head, admission, body, framing).await
         }
         _ if config.has_console && kvorum_console::has_page(head.uri.path()) => {
             discard(body);

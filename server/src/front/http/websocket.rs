@@ -25,6 +25,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
 use super::body::ResponseBody;
+use super::chunks::Framing;
 use super::context::{HttpContext, gateway_method, gateway_route, refuse};
 use super::gateway;
 use super::shared_stream::SharedStream;
@@ -97,7 +98,7 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
     let (sender, mut receiver) = mpsc::channel(1);
     let body = futures_util::stream::poll_fn(move |context| receiver.poll_recv(context));
     let path = gateway_route(head.uri.path()).expect("the path was checked");
-    let response = stream::once(gateway::serve(context, &path, &head, admission, Box::pin(body)));
+    let response = stream::once(gateway::serve(context, &path, &head, admission, Box::pin(body), Framing::Other));
     let mut output = pin!(response.flat_map(|response| BodyDataStream::new(response.into_body())));
     // Pieces of the request that the call has not read yet. Until it has, no more are read from the client.
     let mut pending: VecDeque<Bytes> = VecDeque::new();
@@ -122,7 +123,9 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
                 }
             }
             data = output.next() => {
-                let Some(Ok(data)) = data else { break };
+                let Some(data) = data else { break };
+                // The client must not take the first part of a message for the whole.
+                let Ok(data) = data else { return };
                 let bytes = data.bytes();
                 let lines = bytes.split_inclusive(|byte| *byte == b'\n');
                 for piece in lines.flat_map(|line| line.chunks(FRAME_BYTES_MIN)) {

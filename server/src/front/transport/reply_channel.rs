@@ -21,6 +21,8 @@ struct Channel {
     end: Option<Result<(), Status>>,
     /// The caller has gone.
     is_canceled: bool,
+    /// See [`ReplyReceiver::hold_back`].
+    is_held_back: bool,
     /// The service, when it waits for the caller.
     sender: Option<Waker>,
     /// The caller, when it waits for the service.
@@ -67,7 +69,7 @@ impl ReplySender {
     pub async fn send(&self, frames: Bytes) -> bool {
         let is_free = poll_fn(|context| {
             let channel = &mut *self.channel.borrow_mut();
-            if channel.is_canceled || channel.pieces.is_empty() {
+            if channel.is_canceled || (channel.pieces.is_empty() && !channel.is_held_back) {
                 return Poll::Ready(!channel.is_canceled);
             }
             channel.sender = Some(context.waker().clone());
@@ -107,9 +109,18 @@ impl Drop for ReplySender {
 }
 
 impl ReplyReceiver {
+    /// Lets the service send nothing until the next call of [`Self::poll_next`]. A caller that waits for a grant must
+    /// hold no other memory of that pool, and a piece in the channel would be such memory.
+    pub fn hold_back(&mut self) {
+        self.0.borrow_mut().is_held_back = true;
+    }
+
     /// The next part of the reply. After [`ReplyPart::End`] there are no more.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<ReplyPart> {
         let channel = &mut *self.0.borrow_mut();
+        if std::mem::take(&mut channel.is_held_back) {
+            wake(&mut channel.sender);
+        }
         if let Some(piece) = channel.pieces.pop_front() {
             if channel.pieces.is_empty() {
                 wake(&mut channel.sender);
