@@ -34,7 +34,7 @@ use progress::ProgressRequest;
 /// The smallest key, and as an end "to the last key".
 const ZERO: Bytes = Bytes::from_static(&[0]);
 
-/// Serves one stream until the client ends it.
+/// Serves one stream until the client cancels it. As at a member, its watches outlast the end of its requests.
 pub async fn serve(feeds: &Arc<Feeds>, upstream: &Upstream, caller: &Caller, mut requests: Requests, reply: Reply) {
     let Some(mut reply) = reply.stream() else { return };
     let outbox = Arc::new(Outbox::new(feeds.waiting_bytes(), requests.unread()));
@@ -57,12 +57,16 @@ pub async fn serve(feeds: &Arc<Feeds>, upstream: &Upstream, caller: &Caller, mut
                 message = requests.next() => message?,
                 () = stream.answer_progress() => continue,
             };
-            let Some(message) = message else { return Ok(()) };
+            let Some(message) = message else { break };
             // A client that does not read its answers gets no further ones.
             if outbox.is_full() {
                 outbox.wait_for_room().await;
             }
             stream.handle(decode(message)?).await;
+        }
+        loop {
+            stream.answer_progress().await;
+            stream.begin_progress().await;
         }
     };
     let outcome = tokio::select! {
@@ -121,8 +125,10 @@ impl Stream<'_> {
             }
             Some(RequestUnion::CancelRequest(request)) => {
                 self.keys.remove(&request.watch_id);
-                if self.watches.remove(&request.watch_id).is_some() {
-                    let header = Some(ResponseHeader::default());
+                if let Some(membership) = self.watches.remove(&request.watch_id) {
+                    // As from etcd's proxy, the header is that of the watch's last response.
+                    let header = Some(membership.last_header().unwrap_or_default());
+                    drop(membership);
                     let watch_id = request.watch_id;
                     let answer = WatchResponse { header, watch_id, canceled: true, ..WatchResponse::default() };
                     self.outbox.push_message(&answer);
@@ -196,6 +202,8 @@ impl Stream<'_> {
             outbox: Arc::clone(&self.outbox),
             watch_id,
             next_revision: if request.start_revision == 0 { header.revision + 1 } else { request.start_revision },
+            last_header: header,
+            created_revision: header.revision,
             wants_progress: request.progress_notify,
             without_puts: request.filters.contains(&FilterType::Noput.into()),
             without_deletes: request.filters.contains(&FilterType::Nodelete.into()),

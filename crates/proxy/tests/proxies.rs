@@ -4,7 +4,7 @@
 use kvorum_api::etcdserverpb as pb;
 use kvorum_api::v3lockpb::lock_client::LockClient;
 use kvorum_api::v3lockpb::{LockRequest, UnlockRequest};
-use kvorum_testkit::client::{key_range, put, watch_all};
+use kvorum_testkit::client::{Watch, key_range, put, watch_all};
 use kvorum_testkit::http::{get, metric_in};
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Cluster, Member, Program, Proxy, QUICK_ELECTIONS};
@@ -67,6 +67,64 @@ fn a_client_uses_the_proxy_like_a_member() {
         let first = snapshot.message().await.unwrap().unwrap();
         assert!(!first.blob.is_empty() && first.remaining_bytes > 0);
         assert!(client.status().await.version.starts_with("3.7."));
+    });
+}
+
+#[test]
+fn a_watch_outlasts_the_end_of_its_requests() {
+    run(async {
+        let member = member();
+        let proxy = grpc_proxy(&[member.url()], &[]);
+        let watch = proxy.client().watch_stream().await;
+        watch.create(watch_all());
+        watch.send(pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+        let Watch { requests, mut responses } = watch;
+        drop(requests);
+
+        let mut next = async || responses.message().await.unwrap().expect("the stream continues");
+        assert!(next().await.created);
+        assert_eq!(next().await.watch_id, -1);
+        member.client().put("a", "1").await;
+        assert_eq!(next().await.events.len(), 1);
+    });
+}
+
+#[test]
+fn a_cancellation_has_the_header_of_the_last_response() {
+    run(async {
+        let member = member();
+        let proxy = grpc_proxy(&[member.url()], &[]);
+        let mut watch = proxy.client().watch(watch_all()).await;
+        member.client().put("a", "1").await;
+        let header = watch.next().await.header;
+        watch.send(pb::watch_request::RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }));
+        assert_eq!(watch.next().await, pb::WatchResponse { header, canceled: true, ..Default::default() });
+    });
+}
+
+/// The proxy's watch on the cluster pauses for the client, and then has more than 1,000 revisions to read.
+#[test]
+fn no_header_runs_ahead_of_the_events_of_a_slow_client() {
+    run(async {
+        let member = Member::start(&kvorum(), &["--unsafe-no-fsync"]).expect("a member starts");
+        let proxy = grpc_proxy(&[member.url()], &[]);
+        let mut watch = proxy.client().watch(watch_all()).await;
+        let client = member.client();
+        for _ in 0..12 {
+            client.put("large", vec![7; 1_000_000]).await;
+        }
+        let mut latest = 0;
+        for _ in 0..2_100 {
+            latest = client.put("small", "v").await;
+        }
+
+        let mut covered = 1;
+        while covered < latest {
+            let response = watch.next().await;
+            assert_eq!(response.events[0].kv.as_ref().unwrap().mod_revision, covered + 1);
+            covered += response.events.len() as i64;
+            assert_eq!(response.header.unwrap().revision, covered);
+        }
     });
 }
 

@@ -36,6 +36,10 @@ pub struct Receiver {
     pub watch_id: i64,
     /// The first revision whose events it has not got.
     pub next_revision: i64,
+    /// The header of its last response.
+    pub last_header: ResponseHeader,
+    /// The store's revision when the watch was created.
+    pub created_revision: i64,
     pub wants_progress: bool,
     pub without_puts: bool,
     pub without_deletes: bool,
@@ -128,6 +132,11 @@ impl Membership {
             }
             reached
         })
+    }
+
+    /// The header of the watch's last response; None if the watch has ended.
+    pub fn last_header(&self) -> Option<ResponseHeader> {
+        self.with_receiver(|_, receiver| receiver.last_header)
     }
 
     /// Sends a progress notification for this watch alone.
@@ -253,10 +262,12 @@ impl Feeds {
         let mut feeds = group.feeds.lock();
         let Some(feed) = feeds.get_mut(&id) else { return Next::End };
         feed.is_blocked = false;
+        // The header of a response from history may be older than the store.
+        let known_revision = feed.started_revision.max(response.header.revision);
         let only = feed.receivers.values().next().filter(|_| feed.receivers.len() == 1);
         if let Some(slow) = only.filter(|only| only.outbox.is_full()) {
             feed.is_blocked = true;
-            feed.started_revision = response.header.revision;
+            feed.started_revision = known_revision;
             return Next::Wait(Arc::clone(&slow.outbox), slow.next_revision);
         }
         if !response.is_progress() {
@@ -270,7 +281,10 @@ impl Feeds {
                     slow.push(number);
                     continue;
                 }
-                Some(body) => receiver.outbox.push(receiver.watch_id, body, encodings.next_revision - 1),
+                Some(body) => {
+                    receiver.last_header = encodings.header_for(receiver);
+                    receiver.outbox.push(receiver.watch_id, body, encodings.next_revision - 1);
+                }
                 None => {}
             }
             receiver.next_revision = receiver.next_revision.max(encodings.next_revision);
@@ -278,7 +292,7 @@ impl Feeds {
         feed.next_revision = feed.next_revision.max(encodings.next_revision);
         let slow: Vec<_> = slow.into_iter().filter_map(|number| feed.receivers.remove_entry(&number)).collect();
         for receiver in slow {
-            self.start(group, &mut feeds, receiver, response.header.revision);
+            self.start(group, &mut feeds, receiver, known_revision);
         }
         if merge(&mut feeds, id) { Next::End } else { Next::Continue }
     }
@@ -399,13 +413,13 @@ fn merge(feeds: &mut BTreeMap<u64, Feed>, id: u64) -> bool {
     true
 }
 
-/// The encoded forms of one response: receivers with the same filter share one.
+/// The encoded forms of one response: receivers with the same filter and header share one.
 struct Encodings<'a> {
     response: &'a WatchResponse,
     /// The first revision after this response.
     next_revision: i64,
     first_revision: i64,
-    known: Vec<(EventFilter, Option<Bytes>)>,
+    known: Vec<((EventFilter, ResponseHeader), Option<Bytes>)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -423,6 +437,21 @@ impl<'a> Encodings<'a> {
         Self { response, next_revision: last_revision + 1, first_revision, known: Vec::new() }
     }
 
+    /// The header of the response for this receiver.
+    ///
+    /// After 1,000 revisions from history, a member's header runs ahead of the events that are still to come. That is
+    /// passed on only for events from before the watch. Later ones come from history because the feed has paused, of
+    /// which a client that resumes after the header's revision knows nothing.
+    fn header_for(&self, receiver: &Receiver) -> ResponseHeader {
+        let last_revision = self.next_revision - 1;
+        let header = self.response.header;
+        if last_revision < receiver.created_revision {
+            header
+        } else {
+            ResponseHeader { revision: last_revision, ..header }
+        }
+    }
+
     /// The response as this receiver wants it; None if nothing is left of it.
     fn for_receiver(&mut self, receiver: &Receiver) -> Option<Bytes> {
         if self.response.is_progress() && !(receiver.wants_progress && receiver.next_revision <= self.next_revision) {
@@ -434,11 +463,12 @@ impl<'a> Encodings<'a> {
             without_deletes: receiver.without_deletes,
             from_revision: if is_behind { 0 } else { receiver.next_revision.min(self.next_revision) },
         };
-        if let Some((_, encoded)) = self.known.iter().find(|(known, _)| *known == filter) {
+        let header = self.header_for(receiver);
+        if let Some((_, encoded)) = self.known.iter().find(|(known, _)| *known == (filter, header)) {
             return encoded.clone();
         }
-        let encoded = encode(self.response, filter);
-        self.known.push((filter, encoded.clone()));
+        let encoded = encode(self.response, filter, header);
+        self.known.push(((filter, header), encoded.clone()));
         encoded
     }
 }
@@ -452,12 +482,12 @@ fn select(events: &[Event], filter: EventFilter) -> Vec<Event> {
     events.iter().filter(is_wanted).cloned().collect()
 }
 
-fn encode(response: &WatchResponse, filter: EventFilter) -> Option<Bytes> {
+fn encode(response: &WatchResponse, filter: EventFilter, header: ResponseHeader) -> Option<Bytes> {
     let events = select(&response.events, filter);
     if events.is_empty() && !response.is_progress() {
         return None;
     }
-    Some(Message { header: Some(response.header), events, ..Message::default() }.encode_to_vec().into())
+    Some(Message { header: Some(header), events, ..Message::default() }.encode_to_vec().into())
 }
 
 fn revision_of(event: &Event) -> i64 {
@@ -476,6 +506,8 @@ mod tests {
             outbox: Arc::new(Outbox::new(&Arc::default(), &Unread::new(&Arc::default()))),
             watch_id: 0,
             next_revision,
+            last_header: ResponseHeader::default(),
+            created_revision: 0,
             wants_progress: false,
             without_puts: false,
             without_deletes: false,
