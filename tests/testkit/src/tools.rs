@@ -322,20 +322,46 @@ pub struct Browser {
 pub fn browser() -> Result<Browser, String> {
     let chromium = path_from_env("CHROMIUM").map_or_else(|| program("chromium"), Ok)?;
     let node = program("node")?;
+    Ok(Browser { chromium, node, modules: node_modules("browser")? })
+}
+
+/// The folder into which npm has installed the packages of `tests/clients/<name>/package.json`.
+pub fn node_modules(name: &str) -> Result<PathBuf, String> {
     let npm = program("npm")?;
-    let modules = target_folder().join("browser");
-    let packages = std::fs::read(workspace_root().join("tests/clients/browser/package.json")).expect("it is committed");
-    let installed = modules.join("installed.json");
-    let _turn = take_turn("browser.lock");
+    install_once(name, "package.json", |folder| {
+        run(Command::new(npm).current_dir(folder).args(["install", "--no-audit", "--no-fund"]))
+    })
+}
+
+/// A Python with the packages of `tests/clients/python/requirements.txt`.
+pub fn python_with_clients() -> Result<PathBuf, String> {
+    let python = program("python3")?;
+    let folder = install_once("python", "requirements.txt", |folder| {
+        run(Command::new(python).args(["-m", "venv"]).arg(folder))?;
+        run(Command::new(folder.join("bin/pip")).current_dir(folder).args(["install", "-r", "requirements.txt"]))
+    })?;
+    Ok(folder.join("bin/python"))
+}
+
+/// Copies the list of packages from `tests/clients/<name>` into a folder, and lets `install` work there, unless the
+/// folder has these packages already. Returns the folder.
+fn install_once(
+    name: &str,
+    list: &str,
+    install: impl FnOnce(&Path) -> Result<String, String>,
+) -> Result<PathBuf, String> {
+    let folder = target_folder().join(name);
+    let packages =
+        std::fs::read(workspace_root().join("tests/clients").join(name).join(list)).expect("it is committed");
+    let installed = folder.join("installed");
+    let _turn = take_turn(&format!("{name}.lock"));
     if std::fs::read(&installed).ok().as_deref() != Some(&packages[..]) {
-        let copied =
-            std::fs::create_dir_all(&modules).and_then(|()| std::fs::write(modules.join("package.json"), &packages));
+        let copied = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(folder.join(list), &packages));
         copied.expect("the target folder is writable");
-        run(Command::new(npm).current_dir(&modules).args(["install", "--no-audit", "--no-fund"]))
-            .map_err(|error| format!("npm cannot install playwright-core and axe-core: {error}"))?;
+        install(&folder).map_err(|error| format!("cannot install tests/clients/{name}/{list}: {error}"))?;
         std::fs::write(installed, packages).expect("the target folder is writable");
     }
-    Ok(Browser { chromium, node, modules })
+    Ok(folder)
 }
 
 /// Runs a command until it exits. The error contains its output.

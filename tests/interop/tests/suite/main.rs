@@ -4,6 +4,7 @@
 // The same requests to etcd and to the server under test.
 mod auth;
 mod bootstrap;
+mod boundaries;
 mod differential;
 mod edges;
 mod gateway;
@@ -40,6 +41,7 @@ mod client_overload;
 mod console;
 mod etcdctl;
 mod kvorumctl;
+mod real_clients;
 mod walks;
 
 // What operators do, and what happens to them.

@@ -1,0 +1,50 @@
+//! The JSON gateway collects each message of a watch before it sends it as one chunk.
+
+use kvorum_testkit::http::Chunks;
+use kvorum_testkit::process::Member;
+use serde_json::Value;
+
+use super::{MEGABYTE, delete_all, start};
+
+fn watch(member: &Member) -> Chunks {
+    let request = r#"{"create_request":{"key":"AA==","range_end":"AA==","prev_kv":true}}"#;
+    let mut chunks = Chunks::post(member.url(), "/v3/watch", request);
+    assert!(chunks.next().is_some_and(|chunk| chunk.contains("created")));
+    chunks
+}
+
+#[tokio::test]
+async fn a_fleet_gets_whole_messages_beside_watchers_that_never_read() {
+    let Some((member, peak)) = start() else { return };
+    let _stalled = Vec::from_iter((0..20).map(|_| watch(&member)));
+    let read = |chunks: Chunks| {
+        let messages = chunks.filter(|chunk| chunk != "\n").take(3);
+        std::thread::spawn(|| messages.filter(|chunk| chunk.len() > MEGABYTE && chunk.ends_with("}]}}")).count())
+    };
+    let readers = Vec::from_iter((0..60).map(|_| read(watch(&member))));
+    for _ in 0..3 {
+        member.client().put("large", vec![7; MEGABYTE]).await;
+    }
+
+    assert!(readers.into_iter().all(|reader| reader.join().expect("its connection stays open") == 3));
+    peak.check();
+}
+
+#[tokio::test]
+async fn a_message_that_does_not_fit_into_memory_has_several_chunks() {
+    let Some((member, peak)) = start() else { return };
+    for number in 0..100 {
+        member.client().put(&format!("large/{number}"), vec![7; MEGABYTE]).await;
+    }
+    let mut chunks = watch(&member);
+    delete_all(&member.client()).await;
+
+    let mut line = String::new();
+    while !line.ends_with('\n') {
+        line += &chunks.next().expect("the watch continues");
+    }
+    let message: Value = serde_json::from_str(&line).expect("the line is one message");
+    assert_eq!(message["result"]["events"].as_array().map(Vec::len), Some(100));
+    member.until_logged("in several HTTP chunks").await;
+    peak.check();
+}
