@@ -641,19 +641,22 @@ impl HubState {
         }
         self.permits_seen = generation;
 
-        let mut revoked: Vec<(usize, i64)> = Vec::new();
+        let mut revoked: Vec<(usize, i64, i64)> = Vec::new();
         for (_, watcher) in &self.watchers {
             let range_end = watcher.range_end();
             if generation != 0 && !self.permits.permits(watcher.user.as_deref(), &watcher.key, range_end) {
-                revoked.push((watcher.stream, watcher.watch_id));
+                // The header must not cover events that the watcher has missed.
+                let sent = watcher.last_event_revision.max(watcher.start_revision - 1).min(self.delivered);
+                let revision = if self.is_synced(watcher) { self.delivered } else { sent };
+                revoked.push((watcher.stream, watcher.watch_id, revision));
             }
         }
 
-        for (stream, watch_id) in revoked {
+        for (stream, watch_id, revision) in revoked {
             self.remove_watch(stream, watch_id);
             let cancel_reason = super::stream::reason(EtcdError::PermissionDenied);
             let response = WatchResponse { watch_id, canceled: true, cancel_reason, ..WatchResponse::default() };
-            self.send_control(stream, self.delivered, response);
+            self.send_control(stream, revision, response);
         }
         self.after_removal();
     }

@@ -5,9 +5,11 @@ usage: writers.py etcd3gw|etcd3-py PORT
 
 import hashlib
 import itertools
+import os
 import queue
 import sys
 import threading
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 import etcd3
@@ -91,25 +93,36 @@ def write_jobs(writer):
         client.put("heartbeat", "")
 
 
+def main():
+    client = Client()
+    live, large, workers = Client().watch("jobs/"), Client().watch("large/"), Client().watch("workers/")
+
+    with ThreadPoolExecutor(WRITERS) as pool:
+        writing = pool.map(write_jobs, range(WRITERS))
+        show("live", take(live, WRITERS * JOBS))
+        list(writing)
+    show("resumed", take(Client().watch("jobs/", start_revision=1), WRITERS * JOBS))
+
+    for size in [2_000, 20_000, 100_000, 1_000_000]:
+        client.put(f"large/{size}", "v" * size)
+        show(f"a value of {size} bytes", take(large, 1))
+
+    leases = [client.grant() for _ in range(20)]
+    for worker, lease in enumerate(leases):
+        client.put(f"workers/{worker}", "up", lease)
+    with ThreadPoolExecutor(WRITERS) as pool:
+        list(pool.map(client.revoke, leases))
+    show("leases", take(workers, 2 * len(leases)))
+
+    client.show_own_features()
+
+
 Client = {"etcd3gw": Etcd3gw, "etcd3-py": Etcd3Py}[sys.argv[1]]
-client = Client()
-live, large, workers = Client().watch("jobs/"), Client().watch("large/"), Client().watch("workers/")
-
-with ThreadPoolExecutor(WRITERS) as pool:
-    writing = pool.map(write_jobs, range(WRITERS))
-    show("live", take(live, WRITERS * JOBS))
-    list(writing)
-show("resumed", take(Client().watch("jobs/", start_revision=1), WRITERS * JOBS))
-
-for size in [2_000, 20_000, 100_000, 1_000_000]:
-    client.put(f"large/{size}", "v" * size)
-    show(f"a value of {size} bytes", take(large, 1))
-
-leases = [client.grant() for _ in range(20)]
-for worker, lease in enumerate(leases):
-    client.put(f"workers/{worker}", "up", lease)
-with ThreadPoolExecutor(WRITERS) as pool:
-    list(pool.map(client.revoke, leases))
-show("leases", take(workers, 2 * len(leases)))
-
-client.show_own_features()
+# A normal exit would wait for the threads of etcd3gw's watches.
+try:
+    main()
+except Exception:  # noqa: BLE001
+    traceback.print_exc()
+    os._exit(1)
+sys.stdout.flush()
+os._exit(0)

@@ -146,10 +146,7 @@ impl WatchProtocol {
 
         let header = message.header.unwrap_or_default();
         let last_event = message.events.last();
-        // A live answer has one revision, which is new and is that of its header. The last event alone proves nothing:
-        // Kvorum puts its revision into the header of an answer from history that it must end early.
-        let is_live = |first: &Event| first.revision() == header.revision && header.revision >= active.start.revision;
-        active.is_synced = !message.fragment && message.events.first().is_none_or(is_live);
+        active.is_synced = is_live(&message, active.start.revision);
         let mut must_leave_stream = stream_state.is_draining && entry.resumes && !message.fragment;
 
         if last_event.is_none() && !message.fragment && entry.fragments.is_empty() {
@@ -322,10 +319,38 @@ impl WatchProtocol {
     }
 }
 
+/// Whether the member has sent an answer as its events happened, rather than from its history. Such an answer has one
+/// revision, that of its header. The last event alone proves nothing: Kvorum puts its revision into the header of an
+/// answer from history that it must end early.
+fn is_live(message: &Message, created_revision: i64) -> bool {
+    let revision = message.header.unwrap_or_default().revision;
+    let is_new = |first: &Event| first.revision() == revision && revision >= created_revision;
+    !message.fragment && message.events.first().is_none_or(is_new)
+}
+
 /// How much of [`BUFFERED_EVENTS_MAX`] an answer uses: the number of its events, or its share of [`BUFFERED_BYTES_MAX`]
 /// converted to events, whichever is larger.
 fn weight(events: &[Event]) -> usize {
     let pairs = events.iter().flat_map(|event| event.kv.iter().chain(&event.prev_kv));
     let bytes: usize = pairs.map(|kv| kv.key.len() + kv.value.len()).sum();
     events.len().max(bytes / (BUFFERED_BYTES_MAX / BUFFERED_EVENTS_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_api::mvccpb::KeyValue;
+
+    use super::*;
+
+    #[test]
+    fn an_answer_from_history_is_not_live_even_if_its_header_has_its_last_revision() {
+        let is_live_after_10 = |revisions: &[i64], revision| {
+            let kv = |mod_revision| Some(KeyValue { mod_revision, ..KeyValue::default() });
+            let events = revisions.iter().map(|revision| Event { kv: kv(*revision), ..Event::default() }).collect();
+            let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+            is_live(&Message { header, events, ..Message::default() }, 10)
+        };
+        assert!(is_live_after_10(&[11, 11], 11) && is_live_after_10(&[], 11));
+        assert!(!is_live_after_10(&[5], 5) && !is_live_after_10(&[11, 12], 12) && !is_live_after_10(&[11], 12));
+    }
 }

@@ -139,7 +139,8 @@ fn gathered_events_count_as_memory_and_end_with_their_watcher_or_its_permission(
             } else {
                 client.cancel(0)
             }
-            assert!(client.next().await.canceled);
+            let canceled = client.next().await;
+            assert_eq!((canceled.canceled, revision_of(&canceled)), (true, if is_revoked { 0 } else { 501 }));
             client.silent().await;
             assert_eq!(world.hub.inner.outbox.thread_bytes.get(), 0);
         }
