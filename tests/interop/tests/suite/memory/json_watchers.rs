@@ -17,16 +17,23 @@ fn watch(member: &Member) -> Chunks {
 async fn a_fleet_gets_whole_messages_beside_watchers_that_never_read() {
     let Some((member, peak)) = start() else { return };
     let _stalled = Vec::from_iter((0..20).map(|_| watch(&member)));
-    let read = |chunks: Chunks| {
-        let messages = chunks.filter(|chunk| chunk != "\n").take(3);
-        std::thread::spawn(|| messages.filter(|chunk| chunk.len() > MEGABYTE && chunk.ends_with("}]}}")).count())
+    // A watcher that has waited for memory may get several events in one message.
+    let read = |mut chunks: Chunks| {
+        std::thread::spawn(move || {
+            let mut events = 0;
+            while events < 3 {
+                let chunk = chunks.find(|chunk| chunk != "\n").expect("the watch continues");
+                assert!(chunk.starts_with(r#"{"result":"#) && chunk.ends_with("}]}}"), "{} bytes", chunk.len());
+                events += chunk.matches(r#"{"kv":"#).count();
+            }
+        })
     };
     let readers = Vec::from_iter((0..60).map(|_| read(watch(&member))));
     for _ in 0..3 {
         member.client().put("large", vec![7; MEGABYTE]).await;
     }
 
-    assert!(readers.into_iter().all(|reader| reader.join().expect("its connection stays open") == 3));
+    readers.into_iter().for_each(|reader| reader.join().expect("it gets whole messages"));
     peak.check();
 }
 
