@@ -82,10 +82,11 @@ const large = await watch(client.watch().prefix("large/"));
 await times(3, (index) => client.put(`large/${index}`).value("v".repeat(1_000_000)).exec());
 await large.show("large values", 3);
 
+const increment = async (txn) => txn.put("counter").value((await txn.get("counter").number()) + 1);
 await client.put("counter").value(0);
 await times(WRITERS, async () => {
   for (let round = 0; round < 5; round++) {
-    await client.stm({ retries: 100 }).transact(async (tx) => tx.put("counter").value((await tx.get("counter").number()) + 1));
+    await client.stm({ retries: 100 }).transact(increment);
   }
 });
 console.log(`counter: ${await client.get("counter").number()}`);
