@@ -130,16 +130,16 @@ async fn live_and_control_responses_have_the_same_headers() {
         let mut seen = vec![shape(&watch.next().await)];
 
         // Kvorum's watchers read the deletion of so many keys from history.
-        for batch in 0..40 {
+        for batch in 0..100 {
             let put = |key| pb::request_op::Request::RequestPut(put(&format!("many/{batch}/{key}"), "v"));
             let success = (0..128).map(|key| pb::RequestOp { request: Some(put(key)) }).collect();
             client.kv().txn(pb::TxnRequest { success, ..Default::default() }).await.expect("a transaction");
         }
-        seen.extend(shapes(&mut watch, 40 * 128).await);
+        seen.extend(shapes(&mut watch, 100 * 128).await);
         let many = pb::DeleteRangeRequest { key: "many/".into(), range_end: "many0".into(), prev_kv: false };
         client.kv().delete_range(many).await.expect("a deletion");
         put_many(&client, "a", 20).await;
-        seen.extend(shapes(&mut watch, 40 * 128 + 20).await);
+        seen.extend(shapes(&mut watch, 100 * 128 + 20).await);
 
         client.compact(10, false).await.expect("a compaction");
         watch.send(cancellation(0));
