@@ -6,7 +6,7 @@
 //!
 //! A watcher is *synced* when it has received everything that the hub has seen. An *unsynced* watcher reads history
 //! through a [`HistorySource`] until it has caught up. Its responses have the events of up to 1,000 revisions
-//! (`gathered.rs`).
+//! (`state/gathered.rs`).
 //!
 //! A synced watcher can meet three problems: its client does not read, its thread falls behind, or a value for
 //! `prev_kv` is not in memory. In each case the watcher becomes unsynced at the revision that it needs next. So no
@@ -20,7 +20,6 @@
 
 mod catch_up;
 mod encode;
-mod gathered;
 mod history;
 mod hub;
 mod lagging;

@@ -5,6 +5,7 @@
 //! Unsynced watchers are grouped by the revision that they need next, which is never above `delivered + 1`. A watcher
 //! whose outbox is full is *parked*: it belongs to no group until the outbox has room.
 
+mod gathered;
 mod past_events;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,9 +20,9 @@ use kvorum_store::watch::{Deliveries, Registry, Watch, WatchEnd, WatchSlot};
 use kvorum_store::{EventBatch, Previous};
 use slab::Slab;
 
+use self::gathered::GatheredEvents;
 use super::catch_up::CatchUpSignal;
 use super::encode::{EventRef, ResponseShape, SmallBuffer, append_control, append_events, header, header_field};
-use super::gathered::GatheredEvents;
 use super::outbox::OutboxHandle;
 use super::pin::PinnedHistory;
 use super::publisher::{Published, PublisherShared, ThreadQueue};

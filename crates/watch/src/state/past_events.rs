@@ -1,14 +1,14 @@
 //! Turns events from history into responses: decides where each response ends, and which revision its header has.
-//! [`crate::gathered`] has the reasons.
+//! [`super::gathered`] has the reasons.
 
 use std::rc::Rc;
 
 use kvorum_store::watch::Watch;
 
+use super::gathered::GatheredEvents;
 use super::{HubState, WatcherLocation};
 use crate::encode::streamed::{MeasuredResponse, Place};
 use crate::encode::{EventRef, RESPONSE_EVENT_BYTES_MAX, ResponseShape, append_events, header_field};
-use crate::gathered::GatheredEvents;
 use crate::slices::SlicedRevision;
 
 /// Why a gathered response ends.
