@@ -69,6 +69,7 @@ pub use kv::measure::RangeMeasurement;
 pub use kv::pending::{PendingReply, ReplyPieces};
 pub use kv::range::{Progress, RangeCursor};
 pub use kv::reader_wait::READ_IDLE_TIMEOUT;
+pub use kv::reclaimable::{Freed, Reclaimable};
 pub use kv::usage::{PrefixUse, SpaceUse};
 pub use kv::value_loader::ValueLoader;
 pub use kv::write::bulk::BulkLimits;

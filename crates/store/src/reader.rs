@@ -20,6 +20,7 @@ use crate::kv::history::{HistoryLimits, PastEvents, check_not_compacted, events_
 use crate::kv::key_entry::KeyRevision;
 use crate::kv::pending::PendingReply;
 use crate::kv::range::RangeCursor;
+use crate::kv::reclaimable::{Reclaimable, reclaimable};
 use crate::kv::usage::{SpaceUse, space_use};
 use crate::kv::value_loader::ValueLoader;
 use crate::kv::write::bulk::clean_up;
@@ -291,9 +292,21 @@ impl Reader {
         hash_all(&self.shared, is_wanted)
     }
 
-    /// Estimates which key prefixes use the most space, including history. Reads a bounded part of the backend.
-    pub fn space_use(&self) -> Result<SpaceUse, BackendError> {
+    /// Estimates which key prefixes use the most space, including history. Names none if their shares could be wrong by
+    /// five points. Reads only memory, for some milliseconds.
+    pub fn space_use(&self) -> SpaceUse {
         space_use(&self.shared)
+    }
+
+    /// Estimates the size of all records of keys, including those that the backend has not committed yet.
+    pub fn record_bytes(&self) -> u64 {
+        self.shared.index.read().sample.total_bytes()
+    }
+
+    /// Estimates what compactions would free, from one record in each `grain_bytes` of the store. If the store has
+    /// never been larger than 13,000 grains, the result depends only on its records. May read the backend.
+    pub fn reclaimable(&self, grain_bytes: u64) -> Result<Reclaimable, BackendError> {
+        reclaimable(&self.shared, grain_bytes)
     }
 
     pub fn members(&self) -> Arc<Membership> {

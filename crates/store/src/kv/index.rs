@@ -11,6 +11,7 @@ use super::change_counts::ChangeCounts;
 use super::key_entry::Compacted;
 use super::key_order::key_order;
 use super::key_table::{Counted, Entries, Group, KeyTable, Retention};
+use super::sample::RecordSample;
 use crate::event::checked_key_of;
 use crate::keyspace::key_value::frame_len;
 use crate::revision::{KvBytes, Revision};
@@ -46,6 +47,7 @@ pub(crate) struct DeletedKeys {
 pub(crate) struct Index {
     keys: KeyTable,
     changes: ChangeCounts,
+    pub(crate) sample: RecordSample,
     /// The main revisions of the empty records that `snapshot restore --bump-revision` has written. They belong to no
     /// key, and no compaction removes them.
     pub(crate) empty_records: Vec<i64>,
@@ -70,6 +72,7 @@ impl Index {
         Self {
             keys: KeyTable::new(),
             changes: ChangeCounts::default(),
+            sample: RecordSample::default(),
             empty_records: Vec::new(),
             live_keys_so_far: 0,
             live_keys: 0,
@@ -171,7 +174,7 @@ impl Index {
     ) -> (KvBytes, Option<Overwritten>) {
         self.changes.add(revision.main, 1);
         let Self { keys, live_keys_so_far, resident_bytes, value_bytes, value_bytes_max, .. } = self;
-        keys.update(key, |found| {
+        let (value, overwritten) = keys.update(key, |found| {
             let Some(entry) = found else {
                 let stamp = Stamp { revision, create_revision: revision.main, version: 1 };
                 let value = encode(&stamp);
@@ -201,7 +204,10 @@ impl Index {
 
             let overwritten = existed.then_some(Overwritten { stamp: previous, value: old_value, lease: old_lease });
             (None, (value, overwritten))
-        })
+        });
+
+        self.sample.add(revision, key, value.len(), false);
+        (value, overwritten)
     }
 
     /// Deletes a key. Returns the tombstone record that `encode` creates, and the key's previous state. Returns `None`
@@ -225,6 +231,7 @@ impl Index {
             });
             self.live_keys_so_far -= 1;
             self.changes.add(revision.main, 1);
+            self.sample.add(revision, key, tombstone.len(), true);
             (None, Some((tombstone, Overwritten { stamp: previous, value, lease })))
         })
     }
@@ -278,6 +285,7 @@ impl Index {
                 self.live_keys_so_far -= 1;
                 let revision = Revision::new(first.main, first.sub + deleted.count as i64);
                 counting(&mut self.resident_bytes, entry, |entry| entry.delete_in_place(revision));
+                self.sample.add(revision, entry.key(), frame_len(entry.key().len()), true);
                 deleted.count += 1;
             }
             ControlFlow::Continue(())
@@ -346,9 +354,11 @@ impl Index {
         on_dropped: &mut dyn FnMut(&Stamp),
     ) -> Option<Box<[u8]>> {
         let changes = &mut self.changes;
+        let sample = &mut self.sample;
         changes.forget_before(at);
         let on_dropped = &mut |stamp: &Stamp| {
             changes.record_dropped(stamp.revision);
+            sample.remove(stamp.revision);
             on_dropped(stamp);
         };
 

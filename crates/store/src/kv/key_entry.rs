@@ -368,6 +368,27 @@ impl KeyEntry {
         }
     }
 
+    /// The lowest revision at which a compaction drops the key's `revision`, and about how much of
+    /// [`Self::resident_bytes`] that frees. `None` for the current put.
+    pub(crate) fn dropped_at(&self, revision: Revision) -> Option<(i64, u64)> {
+        let latest = self.latest();
+        if revision >= latest.revision {
+            return (!self.is_live()).then(|| (self.main + 1, self.resident_bytes() - 2 * self.packed_bytes() as u64));
+        }
+
+        let listed = self.cold.as_ref().and_then(|cold| cold.stamps.after(revision));
+        let (next, stamp_bytes) = listed.unwrap_or((latest, 0));
+        let mut bytes = 2 * stamp_bytes;
+        if next == latest && self.is_live() {
+            // The key's only remaining revision needs no list.
+            bytes += 2 * stamp_bytes + if self.lease() == LeaseId::NONE { size_of::<ColdFields>() } else { 0 };
+        }
+
+        let is_tombstone = self.stamp_before(next.revision).is_some_and(|stamp| stamp.is_tombstone());
+        let at = if is_tombstone { next.revision.main.min(revision.main + 1) } else { next.revision.main };
+        Some((at, bytes as u64))
+    }
+
     /// The lowest revision at which a compaction may drop anything of this key; `i64::MAX` if the key has only a single
     /// put.
     pub(crate) fn outdated_from(&self) -> i64 {

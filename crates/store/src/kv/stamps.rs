@@ -89,15 +89,29 @@ impl Stamps {
 
     /// The last stamp before `revision`.
     pub(crate) fn before(&self, revision: Revision) -> Option<Stamp> {
+        let block = self.blocks_from(revision).next()?;
+        stamps_of(block).take_while(|stamp| stamp.revision < revision).last()
+    }
+
+    /// The first stamp after `revision`, and the average size of the stamps in its block.
+    pub(crate) fn after(&self, revision: Revision) -> Option<(Stamp, usize)> {
+        self.blocks_from(revision).find_map(|block| {
+            let next = stamps_of(block).find(|stamp| stamp.revision > revision)?;
+            let count = stamps_of(block).count();
+            Some((next, (block.len() + count / 2) / count))
+        })
+    }
+
+    /// The blocks from the last one that begins before `revision` on; all blocks if none does.
+    fn blocks_from(&self, revision: Revision) -> impl Iterator<Item = &[u8]> {
         let mut low = 0;
         let mut high = self.bytes.len().div_ceil(BLOCK_BYTES);
         while high - low > 1 {
             let middle = low.midpoint(high);
-            let first = Stamp::take_full(&mut &self.bytes[middle * BLOCK_BYTES + 1..])?;
-            if first.revision < revision { low = middle } else { high = middle }
+            let first = Stamp::take_full(&mut &self.bytes[middle * BLOCK_BYTES + 1..]);
+            if first.is_some_and(|first| first.revision < revision) { low = middle } else { high = middle }
         }
-        let block = self.bytes.chunks(BLOCK_BYTES).nth(low)?;
-        stamps_of(block).take_while(|stamp| stamp.revision < revision).last()
+        self.bytes[low * BLOCK_BYTES..].chunks(BLOCK_BYTES)
     }
 
     pub(crate) fn oldest_first(&self) -> impl Iterator<Item = Stamp> {

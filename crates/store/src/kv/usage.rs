@@ -1,26 +1,11 @@
 //! Estimates which key prefixes use the most space, as a hint for operators.
 //!
-//! The estimate samples the whole history and splits the keys into path segments. It reads a bounded number of
-//! revisions in short transactions and holds no lock in between, so it can run concurrently with everything else.
+//! The estimate splits the keys in the [sample of the records](super::sample) into path segments.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::sync::Arc;
 
-use super::records::visit_records;
-use crate::backend::BackendError;
-use crate::event::checked_key_of;
-use crate::revision::Revision;
 use crate::shared::SharedStore;
-
-/// The number of evenly spaced revisions at which the history is sampled, to estimate which prefixes use the most
-/// space.
-const PLACES: i64 = 128;
-
-/// How many consecutive revisions are read at each of the `PLACES`.
-const REVISIONS_PER_PLACE: usize = 64;
-
-/// Only this many leading bytes of a sampled key are used to find its prefix.
-const KEY_BYTES_MAX: usize = 256;
 
 /// Maximum number of prefixes in the result.
 const PREFIXES_MAX: usize = 5;
@@ -35,9 +20,6 @@ const SHOWN_PERCENT: u64 = 50;
 
 /// How many times at most a prefix is broken down into longer prefixes.
 const SEGMENTS_MAX: usize = 8;
-
-/// The estimated bytes that a stored revision takes in addition to its encoded `KeyValue`.
-const REVISION_BYTES: u64 = 32;
 
 /// The prefixes that use the most space, the largest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,43 +37,22 @@ pub struct PrefixUse {
 }
 
 /// A sampled key, and the bytes of history that the sample stands for.
-type Sample = (Box<[u8]>, u64);
+type Sample = (Arc<[u8]>, u64);
 
-pub(crate) fn space_use(shared: &SharedStore) -> Result<SpaceUse, BackendError> {
-    Ok(split(&sample(shared)?))
-}
-
-/// Divides the history into `PLACES` intervals, reads the first revisions of each, and extrapolates to the whole
-/// interval.
-fn sample(shared: &SharedStore) -> Result<Vec<Sample>, BackendError> {
-    let revision = shared.revision();
-    let stretch = revision / PLACES + 1;
-    let mut samples = Vec::new();
-    let mut first = 1;
-
-    while first <= revision {
-        let last = (first + stretch - 1).min(revision);
-        let mut seen: Vec<Sample> = Vec::new();
-        let from = Revision::new(first, 0);
-        let resume = visit_records(shared, from, last, REVISIONS_PER_PLACE, &mut |_, _, stored| {
-            let bytes = stored.bytes();
-            if let Some(key) = checked_key_of(bytes) {
-                seen.push((key[..key.len().min(KEY_BYTES_MAX)].into(), bytes.len() as u64 + REVISION_BYTES));
-            }
-            ControlFlow::Continue(())
-        })?;
-
-        if let Some(next) = resume {
-            let all = last - first + 1;
-            let looked_at = (next.main - first).max(1);
-            let weigh = |bytes: u64| bytes.saturating_mul(all.unsigned_abs()) / looked_at.unsigned_abs();
-            seen.iter_mut().for_each(|(_, bytes)| *bytes = weigh(*bytes));
-        }
-
-        samples.append(&mut seen);
-        first = last + 1;
+pub(crate) fn space_use(shared: &SharedStore) -> SpaceUse {
+    let index = shared.index.read();
+    let Some(cache) = index.sample.space_use() else {
+        return SpaceUse { total_bytes: index.sample.total_bytes(), largest: Vec::new() };
+    };
+    if let Some(known) = cache.get() {
+        return known.clone();
     }
-    Ok(samples)
+
+    let grain = index.sample.grain();
+    let records = index.sample.records(grain);
+    let samples: Vec<Sample> = records.map(|(_, record)| (record.key.clone(), record.weight(grain))).collect();
+    drop(index);
+    cache.get_or_init(|| split(&samples)).clone()
 }
 
 /// Finds the key prefixes to report. Descends one path segment at a time, as long as one prefix has most of the sampled
@@ -120,7 +81,13 @@ fn split(samples: &[Sample]) -> SpaceUse {
         within = inside;
     }
 
-    SpaceUse { total_bytes, largest: largest_parts(&within, depth) }
+    // A part may be the beginning of its siblings, as `job` is of `jobs/`. Whoever deletes a prefix deletes those too.
+    let mut largest = largest_parts(&within, depth);
+    for part in &mut largest {
+        part.bytes = within.iter().filter(|(key, _)| key.starts_with(&part.prefix)).map(|(_, bytes)| bytes).sum();
+    }
+    largest.sort_by_key(|part| std::cmp::Reverse(part.bytes));
+    SpaceUse { total_bytes, largest }
 }
 
 fn largest_parts(samples: &[&Sample], depth: usize) -> Vec<PrefixUse> {
@@ -197,6 +164,11 @@ mod tests {
         assert_eq!(largest(&users), named(&[("group:", 30), ("user:", 20)]));
         assert_eq!(largest(&[("key1", 1), ("key22", 2), ("name", 3)]), named(&[("key", 3), ("name", 3)]));
         assert_eq!(largest(&[("12", 1), ("13", 2)]), named(&[("13", 2), ("12", 1)]));
+    }
+
+    #[test]
+    fn a_prefix_counts_every_key_that_begins_with_it() {
+        assert_eq!(largest(&[("job1", 40), ("jobs/a", 60)]), named(&[("job", 100), ("jobs/", 60)]));
     }
 
     #[test]

@@ -20,6 +20,7 @@ use crate::error::OpenError;
 use crate::event::KEY_TAG;
 use crate::keyspace::key_value::KeyValueParts;
 use crate::kv::index::{Index, KeyEntry, Stamp};
+use crate::kv::sample::RecordSample;
 use crate::revision::Revision;
 
 /// The size at which a [`Batch`] of parsed revisions goes to a worker, which turns it into index entries.
@@ -39,6 +40,7 @@ pub struct StoredRevisions {
     /// The revisions that were collected before those in `entries`.
     merged: Merged,
     waste: Waste,
+    sample: RecordSample,
     value_bytes_max: u64,
     /// The highest main revision, or 0.
     last: i64,
@@ -65,6 +67,7 @@ impl StoredRevisions {
             entries: Jobs::new(),
             merged: Merged::default(),
             waste: Waste::default(),
+            sample: RecordSample::default(),
             value_bytes_max,
             last: 0,
             empty_records: Vec::new(),
@@ -133,6 +136,7 @@ impl StoredRevisions {
         let last = self.sort_collected();
         let mut index = self.merged.finish(last, self.value_bytes_max);
         index.empty_records = self.empty_records;
+        index.sample = self.sample;
         Ok(StoredIndex { index, last_revision: self.last })
     }
 
@@ -155,7 +159,7 @@ impl StoredRevisions {
             return Err("the KeyValue has no key");
         }
         if tombstone {
-            self.collect(parts.key, Stamp::tombstone(revision), LeaseId::NONE);
+            self.collect(parts.key, Stamp::tombstone(revision), LeaseId::NONE, value.len());
             return Ok(());
         }
 
@@ -167,15 +171,16 @@ impl StoredRevisions {
             return Err("the KeyValue does not begin with its key");
         }
 
-        self.collect(parts.key, stamp, LeaseId(parts.lease));
+        self.collect(parts.key, stamp, LeaseId(parts.lease), value.len());
         Ok(())
     }
 
-    fn collect(&mut self, key: &[u8], stamp: Stamp, lease: LeaseId) {
+    fn collect(&mut self, key: &[u8], stamp: Stamp, lease: LeaseId, encoded_bytes: usize) {
         if self.is_index_deferred {
             return;
         }
         self.waste.add(key, (size_of::<KeyEntry>() + key.len()) as u64);
+        self.sample.add(stamp.revision, key, encoded_bytes, stamp.is_tombstone());
         self.batch.add(key, stamp, lease);
     }
 }

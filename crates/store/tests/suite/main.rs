@@ -14,5 +14,6 @@ mod replies;
 mod restore;
 mod scenarios;
 mod slow_readers;
+mod space;
 mod support;
 mod text;
