@@ -27,7 +27,7 @@ const CANARY_KEY: &str = "canary";
 /// With the default, the clients' logins would take more processor time than everything else.
 const CHEAP_PASSWORDS: &str = "--bcrypt-cost=4";
 
-/// `RestartSec` of the systemd unit.
+/// The supervisor's pause before a restart. It is short, so that a round measures the member and not its supervisor.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
