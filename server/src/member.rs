@@ -69,6 +69,8 @@ pub mod quota_alarm;
 mod quota_recheck;
 pub mod quota_recovery;
 pub mod reclaim;
+mod reclaim_plan;
+mod reclaim_state;
 pub mod repair;
 pub mod replay_check;
 pub mod reports;

@@ -113,6 +113,7 @@ causes! {
     ClockDifference = "clock-difference",
 
     LoggedWarning = "logged-warning",
+    RepairedMember = "repaired-member",
     RecentCrash = "recent-crash",
     RecentFailure = "recent-failure",
     RecentRestarts = "recent-restarts",

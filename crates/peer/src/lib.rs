@@ -26,6 +26,7 @@ mod callers;
 pub mod contract;
 mod database;
 mod dialer;
+pub mod etcd_space;
 pub mod framing;
 mod http_client;
 mod identity;

@@ -29,6 +29,7 @@ mod overview;
 mod processors;
 mod recovery;
 mod refusals;
+mod repairs;
 mod roles;
 mod settings;
 mod space;
@@ -70,6 +71,7 @@ const RULES: &[fn(&Cluster) -> Vec<Finding>] = &[
     misconfigurations::findings,
     outlook::findings,
     failures::findings,
+    repairs::findings,
     warnings::findings,
 ];
 

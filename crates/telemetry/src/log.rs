@@ -41,8 +41,8 @@ pub use line::Value;
 use output::Output;
 use terminal::Terminal;
 pub use terminal::{Style, is_started_as_etcd};
-pub use warnings::recent_warnings;
 use warnings::{OPT_OUT, WARNINGS};
+pub use warnings::{recent_warnings, withdraw_warning};
 
 /// Permissions of a new log file: others may read it, for example to ship logs, but never write, whatever the process's
 /// umask. zap leaves that to the umask.

@@ -60,8 +60,11 @@ pub struct OutlookRecords {
     pub incidents: Mutex<Incidents>,
     pub others: Mutex<others::Others>,
     pub revision_times: Mutex<lock_queues::RevisionTimes>,
-    /// The last sample of the database, while it is not far from its quota.
+    /// The prefixes that use the most space, while an alarm is active.
     pub largest_prefixes: Mutex<Vec<PrefixShare>>,
+    /// When this process has joined in the place of a voter. An empty member that returns after a recovery has no
+    /// record of that repair on its disk.
+    pub rejoined_unix_seconds: std::sync::OnceLock<u64>,
     pauses: Mutex<pauses::Pauses>,
     /// The length and the end of the longest sync that has not been judged.
     long_sync: Mutex<Option<(Duration, i64)>>,

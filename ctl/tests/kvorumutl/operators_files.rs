@@ -60,7 +60,7 @@ async fn starts_purges_and_defragmentations_keep_them() {
     assert_unchanged(&member, &LOOKALIKES);
     assert_unchanged(&member, &["backend/data.mdb.copy"]);
     let log = server.log();
-    let advised = |name| log.lines().any(|line| line.contains(name) && line.contains("Remove it, unless it is a copy"));
+    let advised = |name| log.lines().any(|line| line.contains(name) && line.contains("remove it, unless it is a copy"));
     assert!(advised("member/backend.1.tmp") && advised("member/backend.2.tmp"), "{log}");
 
     let mut successor = Member::prepare(&tools::kvorum(), &[]);

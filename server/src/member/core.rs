@@ -437,7 +437,7 @@ impl Core {
         self.backend.in_use_bytes().saturating_sub(if is_excused { self.budget.lingering_bytes() } else { 0 })
     }
 
-    fn is_all_compacted(&self) -> bool {
+    pub fn is_all_compacted(&self) -> bool {
         self.reader.compact_revision() == self.reader.revision()
     }
 

@@ -142,8 +142,8 @@ impl MisplacedDataCheck {
                 Verdict::Wait(_)
                     if is_suspected && self.core.leader().is_none() && !outages.has(Outage::ReplacedCluster) =>
                 {
-                    let error = verdict.explain(&evidence);
-                    tracing::error!(error, "refusing clients until this member's cluster has a leader");
+                    let explanation = verdict.explain(&evidence);
+                    tracing::error!(explanation, "refusing clients until this member's cluster has a leader");
                     outages.begin(Outage::ReplacedCluster, ClientTreatment::LookDead);
                 }
                 Verdict::Wait(_) => {}
@@ -230,9 +230,9 @@ impl MisplacedDataCheck {
                 member_id = %to_hex(*member_id),
                 member = %self.core.reader.members().describe(*member_id),
                 cluster_id = %to_hex(*cluster_id),
-                "another cluster answers at a member's address: start that member with its own data directory, or \
-                 remove it. If the cluster is new, start all members on empty directories, with the same \
-                 --initial-cluster and --initial-cluster-token"
+                hint = "start that member with its own data directory, or remove it. If the cluster is new, start all \
+                        members on empty directories, with the same --initial-cluster and --initial-cluster-token",
+                "another cluster answers at a member's address"
             );
         }
     }

@@ -240,7 +240,7 @@ impl PeerBridge {
                  arrive: start the other voters, or stop the sender to give up its newer data",
             );
             tracing::warn!(
-                reason = verdict.explain(&evidence),
+                explanation = verdict.explain(&evidence),
                 hint,
                 "ignored an unconfirmed report of data loss; if the leader confirms it, this member stops and says \
                  what to do"

@@ -12,6 +12,8 @@ use kvorum_store::Membership;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::reclaim_state::ReclaimState;
+
 /// If an alarm that this member has proposed is not active after this time, the proposal counts as lost.
 const RAISING_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -34,6 +36,7 @@ pub struct QuotaAlarm {
     recheck_requested: Notify,
     /// Held by the task that compacts to make room.
     pub reclaiming: tokio::sync::Mutex<()>,
+    pub reclaim: ReclaimState,
     /// Wakes the checks for NOSPACE and `--auto-reclaim` after each backend commit and each measurement of the memory.
     pub room_measured: Notify,
     /// The key prefixes that use the most space, as text for the operator.

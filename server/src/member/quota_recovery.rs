@@ -4,7 +4,6 @@
 //! another current member, or a CORRUPT alarm. Disarming goes through the log, like `alarm disarm`, so members that run
 //! etcd apply it too.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,29 +22,23 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The alarm is disarmed below this percentage of the quota. The margin keeps it from being raised again at once.
 const DISARM_BELOW_PERCENT: u64 = 90;
 
-/// While the alarm is active or the quota is nearly used up, the largest prefixes are determined once in this many
-/// checks.
-const CHECKS_PER_SAMPLE: u32 = 60;
-
-/// Longest prefix shown, in characters.
-const PREFIX_CHARACTERS_MAX: usize = 80;
+/// How long the search for the largest prefixes may take.
+const PREFIXES_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Checks the alarms and the free space every second, until the task is dropped.
 pub async fn run(core: &Arc<Core>) {
-    let mut checks = 0;
-    let mut sampled_bytes = 0;
     loop {
-        check(core, checks).await;
-        follow_largest_prefixes(core, checks, &mut sampled_bytes).await;
+        let shares = if core.reader.alarms().is_empty() { Vec::new() } else { largest_prefixes(core).await };
+        *core.records.outlook.largest_prefixes.lock() = shares;
+        check(core).await;
         disarm_orphaned(core).await;
-        checks = checks.wrapping_add(1);
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// Disarms this member's own NOSPACE alarm if there is room again. Without room, keeps the list of the largest key
 /// prefixes current. An alarm that an operator activated during this run is left alone.
-async fn check(core: &Arc<Core>, checks: u32) {
+async fn check(core: &Arc<Core>) {
     let alarm = &core.quota_alarm;
     if !core.reader.alarms().contains(&own_alarm(core.config.member_id)) {
         alarm.forget_if_never_raised(core.now());
@@ -73,10 +66,7 @@ async fn check(core: &Arc<Core>, checks: u32) {
         return;
     }
 
-    let is_first = alarm.largest_prefixes().is_none();
-    if is_first || checks.is_multiple_of(CHECKS_PER_SAMPLE) {
-        find_largest_prefixes(core, is_first).await;
-    }
+    update_largest_prefixes(core).await;
 }
 
 /// Disarms the NOSPACE alarms of members that have left the cluster.
@@ -103,61 +93,47 @@ async fn disarm_orphaned(core: &Core) {
 }
 
 /// Whether this member has enough room to disarm its alarm.
-pub fn has_space_and_memory(core: &Core, refused_bytes: u64) -> bool {
+fn has_space_and_memory(core: &Core, refused_bytes: u64) -> bool {
     has_room(core.quota_use_bytes(), refused_bytes, core.config.store.quota_backend_bytes)
         && has_room(core.budget.lasting_index_bytes(), 0, Some(core.budget.index_max()))
 }
 
 /// Whether there is enough space that the refused request would not raise the alarm again at once.
 fn has_room(in_use_bytes: u64, refused_bytes: u64, quota_bytes: Option<u64>) -> bool {
-    quota_bytes.is_none_or(|quota| {
-        let limit = u128::from(quota) * u128::from(DISARM_BELOW_PERCENT) / 100;
-        u128::from(in_use_bytes) + u128::from(refused_bytes) < limit
-    })
+    quota_bytes.is_none_or(|quota| in_use_bytes.saturating_add(refused_bytes) < disarming_limit(quota))
 }
 
-/// Keeps the largest key prefixes current for `kvorumctl why`, while at least a quarter of the quota is used or the
-/// member warns that the quota may run out.
-///
-/// `sampled_bytes` is the size of the data at the last sample. A new sample is taken when the size has changed by a
-/// tenth, and every `CHECKS_PER_SAMPLE` checks during a warning.
-async fn follow_largest_prefixes(core: &Core, checks: u32, sampled_bytes: &mut u64) {
-    let in_use = core.backend.in_use_bytes();
-    let outlook = &core.records.outlook;
-    let is_low = (outlook.measured.lock().reserves.iter())
+/// The use of the quota, or of the index's memory, below which the alarm ends.
+pub fn disarming_limit(limit_bytes: u64) -> u64 {
+    (u128::from(limit_bytes) * u128::from(DISARM_BELOW_PERCENT) / 100) as u64
+}
+
+/// The largest key prefixes, for `kvorumctl why`. Empty unless a quarter of the quota is used, the member warns that
+/// the quota may run out, or an alarm is active.
+pub async fn largest_prefixes(core: &Core) -> Vec<PrefixShare> {
+    let is_low = (core.records.outlook.measured.lock().reserves.iter())
         .any(|one| one.kind() == reserve::Kind::Quota && reserves::severity(one).is_some());
-    if !is_low && core.config.store.quota_backend_bytes.is_none_or(|quota| in_use < quota / 4) {
-        outlook.largest_prefixes.lock().clear();
-        *sampled_bytes = 0;
-    } else if in_use.abs_diff(*sampled_bytes) > *sampled_bytes / 10
-        || (is_low && checks.is_multiple_of(CHECKS_PER_SAMPLE))
-    {
-        *sampled_bytes = in_use;
-        sample(core).await;
+    let is_large = core.config.store.quota_backend_bytes.is_some_and(|quota| core.backend.in_use_bytes() >= quota / 4);
+    if !is_low && !is_large && core.reader.alarms().is_empty() {
+        return Vec::new();
     }
-}
 
-/// Finds the largest prefixes by sampling the history, on a thread that may wait for the disk. Keeps the result for
-/// `kvorumctl why`.
-async fn sample(core: &Core) -> Option<SpaceUse> {
+    // The thread fails only during shutdown. A report must not wait for a large entry, which holds the index.
     let reader = core.reader.clone();
-    // The thread fails only during shutdown.
-    let used = tokio::task::spawn_blocking(move || reader.space_use()).await.ok()?;
-    let used =
-        used.inspect_err(|error| tracing::warn!(%error, "failed to find the key prefixes that use most space")).ok()?;
+    let finding = tokio::time::timeout(PREFIXES_TIME_MAX, tokio::task::spawn_blocking(move || reader.space_use()));
+    let Ok(Ok(used)) = finding.await else { return Vec::new() };
     let share = |part: &PrefixUse| PrefixShare { prefix: part.prefix.to_vec().into(), percent: percent(part, &used) };
-    *core.records.outlook.largest_prefixes.lock() = used.largest.iter().map(share).collect();
-    Some(used)
+    used.largest.iter().map(share).collect()
 }
 
 fn percent(part: &PrefixUse, used: &SpaceUse) -> u32 {
     u32::try_from(part.bytes.saturating_mul(100) / used.total_bytes.max(1)).unwrap_or(100)
 }
 
-async fn find_largest_prefixes(core: &Core, is_logged: bool) {
-    let Some(used) = sample(core).await else { return };
-    let text = describe(&used);
-    if is_logged {
+/// Keeps the largest prefixes for `Status`, and logs them once for each alarm.
+async fn update_largest_prefixes(core: &Core) {
+    let text = describe(&largest_prefixes(core).await);
+    if core.quota_alarm.largest_prefixes().is_none() {
         tracing::warn!(
             for_why = false,
             current_db_size_in_use_bytes = core.backend.in_use_bytes(),
@@ -172,15 +148,9 @@ async fn find_largest_prefixes(core: &Core, is_logged: bool) {
 }
 
 /// Lists the largest prefixes with their shares, for example `"/registry/events/" 61%, "/registry/pods/" 20%`.
-fn describe(used: &SpaceUse) -> String {
-    let mut text = String::new();
-    for part in &used.largest {
-        let percent = percent(part, used);
-        let prefix: String = String::from_utf8_lossy(&part.prefix).chars().take(PREFIX_CHARACTERS_MAX).collect();
-        let separator = if text.is_empty() { "" } else { ", " };
-        write!(text, "{separator}{prefix:?} {percent}%").expect("writing to a string never fails");
-    }
-    text
+fn describe(shares: &[PrefixShare]) -> String {
+    let described = |share: &PrefixShare| format!("{:?} {}%", String::from_utf8_lossy(&share.prefix), share.percent);
+    shares.iter().map(described).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -202,10 +172,9 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_are_shown_as_text_of_limited_length() {
-        let part = |prefix: &[u8], bytes| PrefixUse { prefix: prefix.into(), bytes };
-        let largest = vec![part(b"/a/\n", 60), part(&[b'x'; 300], 30)];
-        let expected = format!("\"/a/\\n\" 60%, \"{}\" 30%", "x".repeat(80));
-        assert_eq!(describe(&SpaceUse { total_bytes: 100, largest }), expected);
+    fn a_prefix_is_shown_whole_because_a_shorter_one_has_another_share() {
+        let share = |prefix: &[u8], percent| PrefixShare { prefix: prefix.to_vec().into(), percent };
+        let expected = format!("\"/a/\\n\" 60%, \"{}\" 30%", "x".repeat(128));
+        assert_eq!(describe(&[share(b"/a/\n", 60), share(&[b'x'; 128], 30)]), expected);
     }
 }

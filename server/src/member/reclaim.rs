@@ -1,15 +1,17 @@
 //! Makes room before the quota or the memory would stop writes, and raises the NOSPACE alarm if that fails.
 //!
-//! With `--auto-reclaim`, a member compacts the older half of the history whenever writes have used half of the room
-//! that the last compaction left. The history then takes between one and two thirds of what the live data leave free.
-//! Every member judges its own room, so the smallest decides. If several propose a compaction at once, they have all
-//! halved the same history.
+//! With `--auto-reclaim`, every voter drops the oldest history when [`reclaim_plan`] says so, from its own limits and
+//! from the quotas of its [`peers`].
 
-use std::time::Duration;
+mod peers;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use kvorum_peer::Dialer;
+use kvorum_store::Reclaimable;
 use kvorum_telemetry::progress::TaskKind;
 use kvorum_telemetry::unix_now;
 
@@ -17,7 +19,9 @@ use super::archive_tap::LAG_MAX;
 use super::core::Core;
 use super::defragmentation::Defragmentation;
 use super::quota_alarm::own_alarm;
-use super::quota_recovery::has_space_and_memory;
+use super::quota_recovery::disarming_limit;
+use super::reclaim_plan::{self, Resource, Room};
+use super::reclaim_state::EstimateInputs;
 use super::reports;
 use crate::limits::MEMORY_CHECK_INTERVAL;
 
@@ -30,10 +34,23 @@ const SHRINK_TURN: Duration = Duration::from_secs(5);
 /// How long a member waits after it has shrunk its file, or failed to.
 const SHRINK_PAUSE: Duration = Duration::from_secs(600);
 
+/// What a compaction would free is estimated from this many sampled records in a full store. The standard error is
+/// then below 1.6 % of the limit, and the less history there is, the smaller it is.
+const GRAINS_PER_LIMIT: u64 = 4096;
+
+/// After an estimate that has led to no compaction, the next one waits this many times as long as it took.
+const PAUSE_PER_ESTIMATE: u32 = 50;
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
 /// Runs until it is dropped.
 pub async fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
     if core.config.store.auto_reclaim {
-        tokio::join!(guard(core), compact_ahead(core), shrink_in_turns(core, defragmentation, dialer));
+        tokio::join!(
+            guard(core),
+            peers::follow(core, dialer),
+            compact_ahead(core),
+            shrink_in_turns(core, defragmentation, dialer)
+        );
     } else {
         guard(core).await;
     }
@@ -45,7 +62,7 @@ pub async fn make_room(core: &Core, cost: u64) -> bool {
     let may_compact = || can_fit && (core.config.store.auto_reclaim || core.is_index_full());
     let compacting = async {
         while !core.has_room(cost) {
-            if !may_compact() || !compact_if(core, || !core.has_room(cost) && may_compact()).await {
+            if !may_compact() || !compact_if(core, cost, || !core.has_room(cost) && may_compact()).await {
                 return core.has_room(cost);
             }
         }
@@ -107,37 +124,78 @@ async fn stays_short(core: &Core) -> bool {
         && !make_room(core, 1).await
 }
 
+/// Compacts before writes have to wait.
 async fn compact_ahead(core: &Core) {
-    let mut compactions = core.backend.compactions_finished();
-    let mut used_after_compaction = 0.0;
     loop {
         core.quota_alarm.room_measured.notified().await;
-        let finished = core.backend.compactions_finished();
-        if std::mem::replace(&mut compactions, finished) != finished {
-            used_after_compaction = used_share(core);
+        if !is_voter(core) || core.backend.is_compacting() {
+            continue;
         }
 
-        let is_due = || {
-            let alarm = &core.quota_alarm;
-            let is_stopped =
-                has_alarm(core) && alarm.is_requested() && !has_space_and_memory(core, alarm.refused_bytes());
-            (is_stopped || used_share(core) > f64::midpoint(used_after_compaction, 1.0)) && is_voter(core)
-        };
-        if is_due() {
-            compact_if(core, is_due).await;
+        let began = Instant::now();
+        if planned_revision(core, 0).await.is_none() {
+            tokio::time::sleep((began.elapsed() * PAUSE_PER_ESTIMATE).min(PAUSE_MAX)).await;
+        } else if core.linearize().await.is_ok() {
+            // A member that was catching up has decided on a state of the past, so `compact_if` decides again.
+            compact_if(core, 0, || true).await;
         }
     }
 }
 
-/// The used fraction of the backend quota or of the index's memory limit, whichever is larger.
-fn used_share(core: &Core) -> f64 {
-    let of_quota = core.config.store.quota_backend_bytes.map(|quota| core.backend.in_use_bytes() as f64 / quota as f64);
-    of_quota.unwrap_or(0.0).max(core.budget.index_bytes() as f64 / core.budget.index_max() as f64)
+/// The limits of all voters, with a waiting write of this cost.
+fn rooms(core: &Core, cost: u64) -> Vec<Room> {
+    let alarm = &core.quota_alarm;
+    let is_stopped = has_alarm(core) && alarm.is_requested();
+    let own = |resource, limit_bytes, used_bytes| {
+        let limit_bytes = if is_stopped { disarming_limit(limit_bytes) } else { limit_bytes };
+        Room { resource, limit_bytes, used_bytes, blocks_writes: true }
+    };
+
+    let cost = if is_stopped { cost.max(alarm.refused_bytes()) } else { cost };
+    let quota = core.config.store.quota_backend_bytes;
+    let index_bytes =
+        if core.is_all_compacted() { core.budget.lasting_index_bytes() } else { core.budget.index_bytes() };
+    let mut rooms = vec![own(Resource::IndexMemory, core.budget.index_max(), index_bytes)];
+    rooms.extend(quota.map(|quota| own(Resource::Records, quota, core.quota_use_bytes().saturating_add(cost))));
+
+    let peer_limits = alarm.reclaim.peer_limits.lock().clone();
+    rooms.extend(peer_limits.into_iter().map(|limit| peers::room(core, limit)));
+    rooms
+}
+
+/// The revision to which [`reclaim_plan`] wants a compaction, while a write of this cost waits.
+async fn planned_revision(core: &Core, cost: u64) -> Option<i64> {
+    let tight = rooms(core, cost).into_iter().filter(Room::is_tight);
+    let grain_bytes = (tight.map(|room| room.limit_bytes).min()? / GRAINS_PER_LIMIT).next_power_of_two() / 2;
+    let compact_revision = core.reader.compact_revision();
+    let reclaimable =
+        estimate(core, EstimateInputs { compact_revision, revision: core.reader.revision(), grain_bytes }).await?;
+
+    // The sizes still include what a compaction has yet to free, and the estimate does not.
+    let rooms = rooms(core, cost);
+    let is_settled = !core.backend.is_compacting() && core.reader.compact_revision() == compact_revision;
+    reclaim_plan::target(&rooms, &reclaimable).filter(|_| is_settled)
+}
+
+async fn estimate(core: &Core, inputs: EstimateInputs) -> Option<Arc<Reclaimable>> {
+    let latest = &core.quota_alarm.reclaim.estimate;
+    let known = latest.lock().clone();
+    if let Some((_, reclaimable)) = known.filter(|(known, _)| *known == inputs) {
+        return Some(reclaimable);
+    }
+
+    let reader = core.reader.clone();
+    // The thread fails only during shutdown.
+    let result = tokio::task::spawn_blocking(move || reader.reclaimable(inputs.grain_bytes)).await.ok()?;
+    let warn = |error: &_| tracing::warn!(%error, "failed to find out what a compaction would free");
+    let reclaimable = Arc::new(result.inspect_err(warn).unwrap_or_default());
+    *latest.lock() = Some((inputs, reclaimable.clone()));
+    Some(reclaimable)
 }
 
 /// Takes one step towards more room, if that is still needed once other tasks have taken theirs. Returns false if no
-/// step can help.
-async fn compact_if(core: &Core, is_needed: impl Fn() -> bool) -> bool {
+/// step can help. `cost` is that of the write that waits.
+async fn compact_if(core: &Core, cost: u64, is_needed: impl Fn() -> bool) -> bool {
     let _alone = core.quota_alarm.reclaiming.lock().await;
     let finish = async || core.backend.wait_for_compaction(|| core.is_stopping()).await.is_ok();
     if !is_needed() {
@@ -150,7 +208,12 @@ async fn compact_if(core: &Core, is_needed: impl Fn() -> bool) -> bool {
     let (oldest, newest) = (core.reader.compact_revision().max(0), core.reader.revision());
     let mut revision = match core.config.store.auto_reclaim {
         _ if oldest == newest => return false,
-        true => (oldest + 1).midpoint(newest),
+        true => match planned_revision(core, cost).await {
+            Some(revision) => revision,
+            // Another member's compaction has arrived meanwhile.
+            None if core.backend.is_compacting() || core.reader.compact_revision() > oldest => return finish().await,
+            None => return false,
+        },
         // The operator has compacted to a large deletion. Only one more revision frees its keys.
         false if core.budget.lasting_index_bytes() < core.budget.index_max() / 10 * 9 => oldest + 1,
         false => return false,

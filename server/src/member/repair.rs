@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use kvorum_api::kvorumpb::Repair;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::repair::{self, Local, Remains, Room};
@@ -25,6 +26,8 @@ use kvorum_store::Member;
 
 use crate::member::core::Core;
 use crate::member::core::outages::Outage;
+
+const AWAITS_PROMOTION_TEXT: &str = "this repaired member waits for its promotion to a voter";
 
 /// What a running member needs to find out whether a start could repair it.
 #[derive(Clone)]
@@ -107,12 +110,28 @@ pub fn awaits_promotion(core: &Core) -> bool {
     promotes_itself(own) && (core.status.is_learner() || core.reader.members().voters().all(|voter| voter.id != own))
 }
 
+/// The learners that repairs have added in the place of voters, for `kvorumctl why`.
+pub fn repairing_members(core: &Core) -> Vec<u64> {
+    let members = core.reader.members();
+    let repairing = members.members.values().filter(|member| member.is_learner && promotes_itself(member.id));
+    repairing.map(|member| member.id.0).collect()
+}
+
+/// The member's last repair, for `kvorumctl why`.
+pub fn last(core: &Core) -> Option<Repair> {
+    let recorded = u64::try_from(core.metrics.last_repair_time_seconds.value()).ok().filter(|began| *began > 0);
+    let began = recorded.or(core.records.outlook.rejoined_unix_seconds.get().copied())?;
+    let age_milliseconds = unix_seconds().saturating_sub(began).saturating_mul(1_000);
+    Some(Repair { age_milliseconds, awaits_promotion: awaits_promotion(core) })
+}
+
 /// If a repair has added this member as a learner, proposes its promotion once it has caught up, until it votes.
 pub async fn become_voter(core: &Core, dialer: &Dialer) {
     if !awaits_promotion(core) {
         return;
     }
 
+    core.records.outlook.rejoined_unix_seconds.get_or_init(unix_seconds);
     let lines = RepeatLimit::per_minute(1);
     let mut pauses = Pauses::default();
     while awaits_promotion(core) {
@@ -122,10 +141,11 @@ pub async fn become_voter(core: &Core, dialer: &Dialer) {
             && awaits_promotion(core)
             && let Err(reason) = propose_promotion(core, dialer).await
         {
-            lines.report(|_| tracing::warn!(%reason, "this repaired member waits for its promotion to a voter"));
+            lines.report(|_| tracing::warn!(%reason, "{AWAITS_PROMOTION_TEXT}"));
         }
         tokio::time::sleep(pauses.take()).await;
     }
+    kvorum_telemetry::log::withdraw_warning(AWAITS_PROMOTION_TEXT);
     tracing::info!("the repair of this member is complete; it votes again");
 }
 

@@ -28,8 +28,10 @@ use crate::member::own_files::{CHECK_INTERVAL, REMINDER_INTERVAL};
 use crate::member::repair::Pauses;
 
 const REPLAYED_DIFFERENTLY: &str = "this new member got other data from the leader's log than the other members have. \
-    Either this version applies an entry differently, or their databases are damaged. Finish the migration or upgrade \
-    of the others, and then run `kvorumctl member replace` for this member";
+    Either this version applies an entry differently, or their databases are damaged";
+
+const REPLAYED_DIFFERENTLY_HINT: &str =
+    "finish the migration or upgrade of the others, and then run `kvorumctl member replace` for this member";
 
 const WAITING_TEXT: &str = "this new member serves no clients until it has compared the hash of its keys with another \
     member's. If this line repeats, check that the other members are healthy and reachable";
@@ -59,7 +61,7 @@ pub async fn compare_until_confirmed(core: &Arc<Core>, dialer: &Dialer) {
         match compare_with_peers(&view).await {
             Comparison::Equal => break,
             Comparison::Different => {
-                tracing::error!(error = REPLAYED_DIFFERENTLY, "{DIFFERING_TEXT}");
+                tracing::error!(error = REPLAYED_DIFFERENTLY, hint = REPLAYED_DIFFERENTLY_HINT, "{DIFFERING_TEXT}");
                 keep_handing_over(core).await;
             }
             Comparison::Unknown => {

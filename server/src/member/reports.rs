@@ -27,7 +27,7 @@ use prost::Message as _;
 use crate::member::core::Core;
 use crate::member::core::outages::Outage;
 use crate::member::diagnostics::{self, ANSWER_TIME_MAX, NoAnswer};
-use crate::member::role_risks;
+use crate::member::{quota_recovery, repair, role_risks};
 
 /// How long a member may take to send its report before the other members are asked to relay the request.
 const RELAY_DELAY: Duration = Duration::from_millis(300);
@@ -59,6 +59,7 @@ struct RelayRequest {
 /// This member's own report. No other member is asked.
 pub async fn own(core: &Core) -> MemberReport {
     let mut activity = diagnostics::activity(core, &ActivityRequest::default()).await;
+    let largest_prefixes = quota_recovery::largest_prefixes(core).await;
     let position = position(core).await;
     let (leader, leaderless_milliseconds) = core.status.leader_or_time_without(core.now());
     activity.leader = MemberId::to_wire(leader);
@@ -98,7 +99,8 @@ pub async fn own(core: &Core) -> MemberReport {
             format!("--auth-token={}", core.authenticator.describe_tokens()),
         ],
         outlook: Some(core.records.outlook.report_with_pauses(kvorum_telemetry::unix_now())),
-        largest_prefixes: core.records.outlook.largest_prefixes.lock().clone(),
+        largest_prefixes,
+        has_reliable_prefixes: true,
         keys: core.reader.statistics().keys,
         compact_revision: core.reader.compact_revision().max(0),
         has_auto_compaction: core.config.store.has_auto_compaction(),
@@ -118,6 +120,9 @@ pub async fn own(core: &Core) -> MemberReport {
         reports_maintenance: true,
         tasks: core.records.tasks.report(),
         warnings: kvorum_telemetry::log::recent_warnings(),
+        has_plain_warnings: true,
+        last_repair: repair::last(core),
+        repairing_members: repair::repairing_members(core),
         interventions: core.records.activity.interventions.report(core.now()),
         lock_queues: lock_queues(core),
         further_settings: core.config.compared_settings.clone(),

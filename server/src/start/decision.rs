@@ -232,12 +232,14 @@ impl<'a> Host<'a> {
 fn log_change(change: &Change, loss: &str, data_dir: &Path) {
     match change {
         Change::MoveDatabase(note) => tracing::warn!(
+            for_why = false,
             error_without_repair = loss,
             path = %aside::folder(data_dir, note.began_unix_seconds).display(),
             "repairing this member: moved its damaged database aside, and rebuilding it from the log"
         ),
         Change::SaveRepair(RepairNote { pending: Some(replacement), .. }) if replacement.stage == Stage::Removing => {
             tracing::warn!(
+                for_why = false,
                 error_without_repair = loss,
                 old_member_id = %to_hex(replacement.old_id),
                 new_member_id = %to_hex(replacement.new_id),

@@ -21,15 +21,16 @@ pub(super) fn warn_of_folders(config: &Config) {
     for path in left_by_repairs(config) {
         tracing::warn!(
             path = %path.display(),
-            "this folder has the member's files from before a repair or a recovery, and takes up disk space. Remove it \
-             once you have checked the disk"
+            hint = "remove it once you have checked the disk",
+            "this folder has the member's files from before a repair or a recovery, and takes up disk space"
         );
     }
     for path in LmdbBackend::unused_folders(&config.member_paths().backend()).unwrap_or_default() {
         tracing::warn!(
             path = %path.display(),
+            hint = "remove it, unless it is a copy of yours",
             "this folder is not used and takes up disk space; an earlier release may have left it when a \
-             defragmentation or a database transfer was interrupted. Remove it, unless it is a copy of yours"
+             defragmentation or a database transfer was interrupted"
         );
     }
 }

@@ -902,6 +902,28 @@ pub struct MemberReport {
     /// Another member is known to run etcd, or Kvorum before 0.2.
     #[prost(bool, tag = "69")]
     pub has_older_peer: bool,
+    /// The shares in `largest_prefixes` are right within five points. Those of releases before 0.4 may be far off.
+    #[prost(bool, tag = "70")]
+    pub has_reliable_prefixes: bool,
+    /// The `details` of `warnings` have no advice. Releases before 0.4 put whole errors there, with their advice.
+    #[prost(bool, tag = "71")]
+    pub has_plain_warnings: bool,
+    /// Missing if it knows of no repair of its own.
+    #[prost(message, optional, tag = "72")]
+    pub last_repair: ::core::option::Option<Repair>,
+    /// The learners that a repair has added in the place of voters. They start and ask for their promotion by themselves.
+    #[prost(uint64, repeated, tag = "73")]
+    pub repairing_members: ::prost::alloc::vec::Vec<u64>,
+}
+/// An automatic repair of a member's data.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Repair {
+    /// The time since the repair began.
+    #[prost(uint64, tag = "1")]
+    pub age_milliseconds: u64,
+    /// The member has replaced itself, and does not vote yet.
+    #[prost(bool, tag = "2")]
+    pub awaits_promotion: bool,
 }
 /// A setting of a member that guards access or data, and is not in effect as it was meant. Both texts are parts of a
 /// sentence.
@@ -931,7 +953,7 @@ pub struct RoleAtRisk {
 pub struct LoggedWarning {
     #[prost(string, tag = "1")]
     pub message: ::prost::alloc::string::String,
-    /// The fields of the latest log line, as `name=value`, except for its field `hint`, which is reported separately.
+    /// The fields of the latest log line, as `name=value`, except for `explanation`, and for `hint`, which follows.
     #[prost(string, tag = "2")]
     pub details: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]

@@ -77,7 +77,7 @@ impl Start {
             }
         };
         if !std::mem::replace(&mut self.attempt.has_warned_of_rebuild, true) {
-            tracing::warn!("the damaged database is not rebuilt from the log: {obstacle}");
+            tracing::warn!(for_why = false, "the damaged database is not rebuilt from the log: {obstacle}");
         }
         None
     }

@@ -40,7 +40,7 @@ impl Store {
     }
 
     fn commit(&mut self) {
-        let batch = self.writer.take_commit();
+        let Some(batch) = self.writer.take_commit() else { return };
         self.backend.commit(&batch).expect("memory does not fail");
         self.reader.committed(batch.sequence);
     }
@@ -90,6 +90,8 @@ impl Store {
             ControlFlow::Continue(())
         };
         self.backend.read(&mut |transaction| transaction.scan(Bucket::Key, &[], None, visit)).expect("memory");
+        // The empty record of a bumped revision belongs to no key.
+        records.retain(|(key, _)| !key.is_empty());
         records
     }
 

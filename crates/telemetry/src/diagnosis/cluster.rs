@@ -233,6 +233,11 @@ impl Cluster {
         errors.min_by_key(|error| error.age_milliseconds)
     }
 
+    /// Whether a repair has added this learner, which then needs nothing from an operator.
+    pub fn is_repairing(&self, member: &Member) -> bool {
+        self.answering().any(|other| other.report.repairing_members.contains(&member.id.0))
+    }
+
     /// Whether a member has said that its data are missing or damaged. It cannot vote until it has data again.
     pub fn has_lost_data(&self, member: &Member) -> bool {
         member.waits_without_data() || self.last_error(member).is_some_and(|error| error.has_lost_data)

@@ -254,7 +254,7 @@ fn unreachable(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let effect =
         if activity.is_learner { "it is a learner, so writes do not need it".to_owned() } else { tolerance(cluster) };
     if member.has_never_started() {
-        return Some(never_started(member, &effect));
+        return Some(never_started(cluster, member, &effect));
     }
     let client_port = cluster.silent_endpoint(member);
     let runs = client_port.is_some_and(|silent| silent.is_connected);
@@ -289,7 +289,7 @@ fn unreachable(cluster: &Cluster, member: &Member) -> Option<Finding> {
     Some(finding.with_advice(advice).with_topic(effect + evidence))
 }
 
-fn never_started(member: &Member, effect: &str) -> Finding {
+fn never_started(cluster: &Cluster, member: &Member, effect: &str) -> Finding {
     let Member { name, activity, .. } = member;
     let reason = &activity.unavailable;
     if member.failure == Some(FailureKind::OtherCluster) {
@@ -301,6 +301,13 @@ fn never_started(member: &Member, effect: &str) -> Finding {
             "It was started without --initial-cluster-state=existing, or on an old data directory, and that directory \
              keeps it in the other cluster. Unless the peer URL is wrong: stop it, move its data directory aside, and \
              start it with the settings that `member add` printed. What clients wrote to it is only in that directory.",
+        );
+    }
+    if cluster.is_repairing(member) {
+        let summary = format!("The member {name} was added by a repair, and has not joined yet ({reason}); {effect}.");
+        return Finding::notice(Cause::UnreachableMember, member.subject(), summary).with_advice(
+            "It joins by itself while it runs with --auto-repair. If it does not run, start it with that flag and its \
+             usual settings.",
         );
     }
     let summary = format!("The member {name} was added, but has not started yet ({reason}); {effect}.");
@@ -328,8 +335,8 @@ fn failed_member(cluster: &Cluster, member: &Member) -> Option<Finding> {
         ));
     }
 
-    // An error about lost data may advise `member replace`. That needs a leader, so without one it is not quoted.
-    let reason = if *has_lost_data && cluster.leader().is_none() {
+    // An error about lost data has advice of its own, which ignores the cluster's present state.
+    let reason = if *has_lost_data {
         "because its data are missing or damaged".to_owned()
     } else {
         format!("with this error: {}", excerpt(error, 2 * QUOTED_WORDS_MAX))

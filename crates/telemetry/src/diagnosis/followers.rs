@@ -152,7 +152,8 @@ fn leader_changes(cluster: &Cluster) -> Option<Finding> {
 
 fn promotable(member: &Member, committed: u64) -> Option<Finding> {
     let activity = &member.activity;
-    if !activity.is_learner || member.leader.is_none() || activity.applied_index * 100 < committed * READY_PERCENT {
+    let needs_operator = activity.is_learner && !member.report.repairing_members.contains(&member.id.0);
+    if !needs_operator || member.leader.is_none() || activity.applied_index * 100 < committed * READY_PERCENT {
         return None;
     }
     let summary = format!("The learner {} has caught up, but does not vote yet.", member.name);

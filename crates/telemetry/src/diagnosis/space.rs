@@ -38,7 +38,8 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
 
 /// All members have the same keys, so the sample of another one will do.
 fn largest_prefixes<'a>(cluster: &'a Cluster, member: Option<&'a Member>) -> &'a [PrefixShare] {
-    let mut samples = member.into_iter().chain(cluster.answering()).map(|member| &member.report.largest_prefixes);
+    let reports = member.into_iter().chain(cluster.answering()).map(|member| &member.report);
+    let mut samples = reports.filter(|report| report.has_reliable_prefixes).map(|report| &report.largest_prefixes);
     samples.find(|sample| !sample.is_empty()).map_or(&[], |sample| sample)
 }
 

@@ -1,4 +1,6 @@
 //! The warnings and errors that members have logged about themselves, and for which no other rule exists.
+//!
+//! A line tells what was true when it was logged. So it is quoted as evidence, and none of its text becomes advice.
 
 use kvorum_api::kvorumpb::LoggedWarning;
 use kvorum_base::golang::quote;
@@ -18,13 +20,13 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
 }
 
 fn finding(member: &Member, warning: &LoggedWarning) -> Finding {
-    let LoggedWarning { message, details, hint, is_error, lines, age_milliseconds, .. } = warning;
+    let LoggedWarning { message, details, is_error, lines, age_milliseconds, .. } = warning;
     let severity = warning_if(*is_error && *age_milliseconds <= ERROR_AGE_MILLISECONDS_MAX);
 
     let times = if *lines > 1 { format!(" {} times, most recently", count(*lines)) } else { String::new() };
-    let details = if details.is_empty() { String::new() } else { format!(": {details}") };
+    let is_quoted = !details.is_empty() && member.report.has_plain_warnings;
+    let details = if is_quoted { format!(": {details}") } else { String::new() };
     let summary =
         format!("{} logged {}{times} {} ago{details}.", member.name, quote(message), lasted(*age_milliseconds));
-    let finding = Finding::new(severity, Cause::LoggedWarning, Subject::Member(member.id), summary).with_topic(message);
-    if hint.is_empty() { finding } else { finding.with_advice(format!("The line has this hint: {hint}.")) }
+    Finding::new(severity, Cause::LoggedWarning, Subject::Member(member.id), summary).with_topic(message)
 }

@@ -301,6 +301,8 @@ pub fn entry(cause: Cause) -> Entry {
         LoggedWarning => row("A member has [logged a warning or an error](diagnosis.md#logged-warnings) about itself, \
             for which `why` has no rule of its own.",
             "Search the member's log for this message, and read the lines around it."),
+        RepairedMember => row("In the last day, the member has [repaired itself](../repair.md).",
+            "The member needs no further step. Find out what happened to its disk."),
         RecentCrash => row("In [the last hour](diagnosis.md#the-last-hour), the member was killed, or its machine \
             restarted.",
             "Find out what ended it: `journalctl -k` names processes that were killed for lack of memory, and `kubectl \

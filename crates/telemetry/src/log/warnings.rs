@@ -17,7 +17,11 @@ use crate::limits::{WARNING_TEXT_BYTES_MAX, WARNINGS_MAX};
 /// the diagnosis. The field does not appear in the log.
 pub(super) const OPT_OUT: &str = "for_why";
 
+/// The fields that `why` does not quote, because their advice may be obsolete by then. Put advice to delete or replace
+/// something into `hint`, and a nested error that has such advice into `explanation`.
 const HINT: &str = "hint";
+const EXPLANATION: &str = "explanation";
+
 const AGE_MAX: Duration = Duration::from_secs(3_600);
 
 pub(super) static WARNINGS: Mutex<Warnings> = Mutex::new(Warnings(Vec::new()));
@@ -25,6 +29,11 @@ pub(super) static WARNINGS: Mutex<Warnings> = Mutex::new(Warnings(Vec::new()));
 /// Latest first.
 pub fn recent_warnings() -> Vec<LoggedWarning> {
     WARNINGS.lock().report(Instant::now())
+}
+
+/// Forgets the warning with this message, because the state that it describes has ended.
+pub fn withdraw_warning(message: &str) {
+    WARNINGS.lock().0.retain(|known| known.warning.message != message);
 }
 
 /// Ordered by the time of their last line.
@@ -49,7 +58,7 @@ impl Warnings {
         let field = |wanted| fields.iter().find(|(name, _)| name.as_ref() == wanted).map(|(_, value)| value);
         let omitted = if let Some(Value::Unsigned(lines)) = field(REPEATED) { *lines } else { 0 };
         let hint = if let Some(Value::Text(hint)) = field(HINT) { shortened(hint) } else { String::new() };
-        let shown = fields.iter().filter(|(name, _)| ![REPEATED, HINT].contains(&name.as_ref()));
+        let shown = fields.iter().filter(|(name, _)| ![REPEATED, HINT, EXPLANATION].contains(&name.as_ref()));
         let details: Vec<String> =
             shown.map(|(name, value)| format!("{}={}", name.as_ref(), value.to_json())).collect();
 
@@ -97,8 +106,11 @@ mod tests {
         tracing::subscriber::with_default(logger.into_subscriber(), || {
             tracing::info!("recording: information");
             tracing::warn!(for_why = false, "recording: about a client");
-            tracing::warn!(error = "disk full", hint = "make room", "recording: about the member");
+            let explanation = "empty the directory";
+            tracing::warn!(error = "disk full", hint = "make room", explanation, "recording: about the member");
+            tracing::warn!("recording: waits");
         });
+        withdraw_warning("recording: waits");
 
         let mut recorded = recent_warnings();
         recorded.retain(|warning| warning.message.starts_with("recording: "));

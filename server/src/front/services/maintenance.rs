@@ -35,7 +35,7 @@ pub fn status(core: &Core, call: &Call) -> Result<Bytes, Status> {
     errors.extend(core.damage_text().map(str::to_owned));
     errors.extend(core.reader.alarms().iter().map(alarm_text));
     let is_admin = || core.reader.auth_generation() == 0 || core.reader.auth().check_admin(call.caller()).is_ok();
-    if let Some(largest) = core.quota_alarm.largest_prefixes()
+    if let Some(largest) = core.quota_alarm.largest_prefixes().filter(|largest| !largest.is_empty())
         && is_admin()
     {
         errors.push(format!("NOSPACE: key prefixes that use most: {largest}"));

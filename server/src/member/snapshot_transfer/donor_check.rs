@@ -19,9 +19,6 @@ use crate::member::membership_changes::transfer_leadership_before_stop;
 /// Raft repeats a failed transfer at once, and each comparison reads the whole database.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
-const DIFFERING_TEXT: &str = "this leader's database has no checksums, and its keys differ from another member's. \
-    Compare the members' keys with `kvorumctl get --consistency=s`, and replace the member whose keys are wrong";
-
 /// With whom a third member's keys agree, if the leader and a dissenter differ in them.
 #[derive(PartialEq, Eq)]
 enum Agreement {
@@ -57,7 +54,9 @@ async fn check(core: &Arc<Core>, dialer: &Dialer, recipient: MemberId) -> Result
         differing_member = membership.describe(witness),
         recipient = membership.describe(recipient),
         sends_database,
-        "{DIFFERING_TEXT}"
+        hint = "compare the members' keys with `kvorumctl get --consistency=s`, and replace the member whose keys are \
+                wrong",
+        "this leader's database has no checksums, and its keys differ from another member's"
     );
     if sends_database {
         return Ok(());

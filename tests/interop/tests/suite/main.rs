@@ -22,8 +22,10 @@ mod downgrade;
 mod histories;
 mod hostile;
 mod mixed;
+mod reclaim;
 mod repair;
 mod roles;
+mod service_unit;
 mod snapshot;
 mod tls;
 

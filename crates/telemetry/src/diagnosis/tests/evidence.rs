@@ -2,7 +2,7 @@
 
 use kvorum_api::GrpcMethod;
 use kvorum_api::kvorumpb::{
-    ContactFailure, DuplicateMember, FailureKind, Intervention, LockQueue, LoggedWarning, Misconfiguration,
+    ContactFailure, DuplicateMember, FailureKind, Intervention, LockQueue, LoggedWarning, Misconfiguration, Repair,
 };
 
 use super::*;
@@ -26,8 +26,12 @@ fn a_logged_line_is_a_notice_unless_it_is_a_recent_error() {
         (LoggedWarning { is_error: true, ..once.clone() }, Severity::Warning),
         (LoggedWarning { is_error: true, age_milliseconds: 301_000, ..once }, Severity::Notice),
     ] {
-        let found =
-            findings_after(|reports| reports[1..].iter_mut().for_each(|one| one.warnings = vec![warning.clone()]));
+        let found = findings_after(|reports| {
+            for report in &mut reports[1..] {
+                report.warnings = vec![warning.clone()];
+                report.has_plain_warnings = true;
+            }
+        });
         expect(
             &found,
             "logged-warning",
@@ -35,6 +39,34 @@ fn a_logged_line_is_a_notice_unless_it_is_a_recent_error() {
         );
         assert_eq!(found[0].severity(), severity, "{warning:?}");
     }
+}
+
+#[test]
+fn advice_in_a_logged_line_is_not_passed_on() {
+    let advice = "run `kvorumctl member replace`";
+    let line = LoggedWarning { message: "it happened".into(), lines: 1, ..Default::default() };
+    let of_earlier_release = LoggedWarning { details: format!("error={advice}"), ..line.clone() };
+    for (warning, has_plain_warnings) in
+        [(of_earlier_release, false), (LoggedWarning { hint: advice.into(), ..line }, true)]
+    {
+        let found = findings_after(|reports| {
+            reports[1].warnings = vec![warning.clone()];
+            reports[1].has_plain_warnings = has_plain_warnings;
+        });
+        expect(&found, "logged-warning", &["it happened"]);
+        assert!(!format!("{found:?}").contains(advice), "{found:?}");
+    }
+}
+
+#[test]
+fn a_repair_is_described_by_its_present_state() {
+    let after = |age_milliseconds, awaits_promotion| {
+        findings_after(|reports| reports[1].last_repair = Some(Repair { age_milliseconds, awaits_promotion }))
+    };
+    expect(&after(5_000, true), "repaired-member", &["m2 began to repair itself", "Keep it running"]);
+    expect(&after(5_000, false), "repaired-member", &["m2 was repaired", "no further step"]);
+    assert_eq!(after(5_000, false)[0].severity(), Severity::Notice);
+    assert_eq!(after(86_400_000, false), []);
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn an_error_is_quoted_without_the_steps_that_its_member_has_proposed() {
         reports[0].last_errors =
             vec![LastError { member_id: 3, error: error.into(), has_lost_data, ..Default::default() }];
         let all = format!("{:?}", found(reports));
-        let reason = if leader == 0 && has_lost_data { "missing or damaged." } else { "/data is not usable." };
+        let reason = if has_lost_data { "missing or damaged." } else { "/data is not usable." };
         assert!(all.contains(reason) && !all.contains("--force"), "{all}");
         assert_eq!(all.contains("`kvorumctl member replace 3`"), leader == 1 && has_lost_data, "{all}");
     }

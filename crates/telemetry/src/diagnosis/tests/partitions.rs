@@ -216,6 +216,20 @@ fn leaders_that_crash_need_no_longer_timeouts() {
 }
 
 #[test]
+fn a_member_that_a_repair_has_added_needs_no_removal() {
+    let mut reports = cluster(&[1, 1, 1], &[(1, 3), (2, 3)]);
+    silence(&mut reports, &[3], "Connection refused (os error 111)");
+    for report in &mut reports[..2] {
+        report.members[2].name.clear();
+        report.members[2].client_urls.clear();
+        report.repairing_members = vec![3];
+    }
+    activity(&mut reports[2]).member_name.clear();
+    let text = expect(&found(reports), "unreachable-member", &["added by a repair", "joins by itself"]);
+    assert!(!text.contains("member remove"), "{text}");
+}
+
+#[test]
 fn lost_packets() {
     let delayed = |delayed_probes: u32, processor_wait_microseconds: u64| {
         let mut reports = cluster(&[1, 1, 1], &[]);
