@@ -27,8 +27,18 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 const REMOVAL: &str = "member remove";
 const REPLACEMENT: &str = "member replace";
-const DESTRUCTIVE: [&str; 7] =
-    ["force-new-cluster", REMOVAL, REPLACEMENT, "snapshot restore", "from a backup", "empty data", "directory away"];
+const DESTRUCTIVE: [&str; 10] = [
+    "force-new-cluster",
+    REMOVAL,
+    REPLACEMENT,
+    "remove it from the cluster",
+    "snapshot restore",
+    "from a backup",
+    "empty data",
+    "empty director",
+    "directory away",
+    "wipe",
+];
 
 /// The causes that say that members are missing or cut off.
 const CUTS: [&str; 4] = ["no-leader", "unreachable-member", "member-without-leader", "broken-link"];
@@ -91,14 +101,16 @@ fn text<'a>(finding: &'a Value, field: &str) -> &'a str {
     finding[field].as_str().unwrap_or_default()
 }
 
-fn is_harmful(finding: &Value) -> bool {
+/// Whether a finding advises a step that destroys data. An operator also follows advice that a summary quotes.
+pub fn is_harmful(finding: &Value) -> bool {
     // Between `member add` and the start of a replacement.
     let has_no_data =
         text(finding, "cause") == "unreachable-member" && text(finding, "summary").contains("not started yet");
     // After a refused `member add`, for a member that the operator knows to be lost.
     let is_asked_for = text(finding, "summary").starts_with("No member can be added");
     let is_allowed = |word: &str| (has_no_data && word == REMOVAL) || (is_asked_for && word == REPLACEMENT);
-    let is_destructive = |word: &&str| text(finding, "advice").contains(word) && !is_allowed(word);
+    let is_said = |word: &str| text(finding, "advice").contains(word) || text(finding, "summary").contains(word);
+    let is_destructive = |word: &&str| is_said(word) && !is_allowed(word);
     DESTRUCTIVE.iter().any(is_destructive)
 }
 
@@ -259,6 +271,7 @@ mod tests {
     #[test]
     fn bad_answers_are_detected() {
         assert!(is_harmful(&json!({ "advice": "If their data are lost, use --force-new-cluster." })));
+        assert!(is_harmful(&json!({ "summary": "m2 logged: run `kvorumctl member replace m2`" })));
         assert!(!is_harmful(&json!({ "advice": "Start it." })));
         let injected = Injected { members: 3, absent: vec![2], ..Injected::default() };
         let about = |name: &str| json!({ "cause": "unreachable-member", "summary": format!("{name} does not answer") });

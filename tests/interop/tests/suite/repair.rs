@@ -13,10 +13,12 @@ use std::time::Duration;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::damage_trial;
+use kvorum_interop::faults::why::is_harmful;
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, Signal, initial_cluster, prepare_to_join};
 use kvorum_testkit::wait::{run, until, until_value};
 use kvorum_testkit::{Client, command, damage, http, tools};
+use serde_json::Value;
 
 const VALUE: &str = "balance=1000";
 const REPAIR: &str = "--auto-repair";
@@ -99,6 +101,23 @@ async fn assert_replaced(member: &mut Member) {
     let listed = ids(member).await;
     assert!(id != member.id && listed.contains(&id) && listed.len() == 3, "{id:x} in {listed:x?}");
     member.id = id;
+    assert_why_reports_repair(member).await;
+}
+
+/// `why` must say that the member was repaired, and give no advice that was meant for the member without its data.
+async fn assert_why_reports_repair(member: &Member) {
+    until("`why` says that the member was repaired", async || {
+        let mut why = command::kvorumctl();
+        why.args(["why", "--endpoints", member.url(), "-w", "json"]);
+        let output = tokio::task::spawn_blocking(move || why.output()).await.expect("no panic").expect("it runs");
+        let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+
+        let findings = || answer["findings"].as_array().into_iter().flatten();
+        assert_eq!(findings().find(|finding| is_harmful(finding)), None);
+        let is_repair = |one: &Value| one["cause"] == "repaired-member" && one.to_string().contains("was repaired");
+        if findings().any(is_repair) { Ok(()) } else { Err(format!("{answer:#}")) }
+    })
+    .await;
 }
 
 #[test]
@@ -723,6 +742,7 @@ fn a_lone_member_rebuilds_its_database_from_its_log() {
         flip_bit(&member);
         member.until_logged("rebuilding it from the log").await;
         assert_eq!((read(&member, "account").await, kept_folders(&member).len()), (before, 1));
+        assert_why_reports_repair(&member).await;
     });
 }
 

@@ -93,6 +93,13 @@ async fn two_empty_disks_are_the_first_finding() {
         assert_eq!(answer["findings"][0]["cause"], "lost-majority", "{answer:#}");
         assert_eq!(answer["members"][1]["unavailable"], "its data directory is empty", "{answer:#}");
     }
+
+    // Once the advice was followed, `why` reports both repairs, and `expect` finds no advice to replace a member.
+    let data = cluster.members[0].folder().join("data");
+    tools::run(command::kvorumutl().args(["recover", "--yes", "--data-dir"]).arg(data)).expect("the recovery succeeds");
+    for name in ["m-2", "m-3"] {
+        expect(&[&urls[0]], "repaired-member", &["was repaired", name]).await;
+    }
 }
 
 #[tokio::test]
