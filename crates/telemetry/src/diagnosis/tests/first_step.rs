@@ -62,6 +62,8 @@ fn an_error_is_quoted_without_the_steps_that_its_member_has_proposed() {
         let waiting = format!("{:?}", examine(0, waiting, &[endpoint(3, FailureKind::Starting, error)]).findings);
         assert!(!waiting.contains("--force"), "{waiting}");
 
+        // The advice of an error about lost data may be in any of its sentences.
+        let error = if has_lost_data { "data loss: use --force-new-cluster" } else { error };
         reports[0].last_errors =
             vec![LastError { member_id: 3, error: error.into(), has_lost_data, ..Default::default() }];
         let all = format!("{:?}", found(reports));
