@@ -140,8 +140,13 @@ impl World {
         let shared = forced.map_err(|error| Violation::new("members restart", error.to_string()))?.shared;
         self.recovery = Some(Recovery { survivor, request: None, fork: Some(Fork { history: RECOVERED, shared }) });
         self.count("recovered");
-        self.take_out(survivor);
+        self.kill(survivor);
         Ok(())
+    }
+
+    /// Whether the machine has left the simulated history, and so must not start again.
+    pub(super) fn has_recovered(&self, machine: usize) -> bool {
+        self.recovery.as_ref().is_some_and(|recovery| recovery.survivor == machine && recovery.fork.is_some())
     }
 
     /// A member must know after a restart too whether it has later writes.

@@ -76,7 +76,11 @@ impl World {
     /// Starts a process, which reads its disk, and then does what its start decides.
     pub(super) fn boot(&mut self, machine: usize) -> Result<(), Violation> {
         let host = &self.machines[machine];
-        if host.inquiry.is_some() || host.is_removed || self.strangers.contains_key(&machine) {
+        if host.inquiry.is_some()
+            || host.is_removed
+            || self.strangers.contains_key(&machine)
+            || self.has_recovered(machine)
+        {
             return Ok(());
         }
 
