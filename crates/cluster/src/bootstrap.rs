@@ -18,12 +18,16 @@ use super::addresses::{EndpointMismatch, Resolve, same_endpoints, same_texts};
 use super::versions::{self, Answer};
 use super::{PeerMembers, Peers};
 use crate::start_mark::has_published;
+use crate::successor::is_seat_of;
 use kvorum_base::golang::quote;
 use kvorum_base::ids;
 use kvorum_base::urls::{self, Url};
 
 /// How long one peer may take to return the member list to a joining member.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a further peer may take, once the first has answered. It is short, because it delays repairs.
+const SEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The configured cluster, for a member's first start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -318,6 +322,20 @@ async fn fetch_members(name: &str, urls: &[String], peers: &impl Peers) -> Resul
     Err(unconfirmed(reason, remedies::for_silence(name, &failures)))
 }
 
+/// The member list of a recovered cluster that keeps a seat for `own`, if the list `first` says that `own` has run.
+/// `first` is then from a member that the recovery has left behind.
+async fn find_seat(own: &Member, first: &PeerMembers, urls: &[String], peers: &impl Peers) -> Option<PeerMembers> {
+    let is_former = |member: &&Member| member.peer_urls == own.peer_urls && first.has_run(member.id);
+    let former = first.members.iter().find(is_former)?;
+    for url in urls {
+        let Ok(list) = peers.members_of(url, SEAT_TIMEOUT).await else { continue };
+        if list.fork_from(first.history).is_some() && list.members.iter().any(|member| is_seat_of(member, former.id)) {
+            return Some(list);
+        }
+    }
+    None
+}
+
 async fn plan_join(
     config: &InitialCluster,
     peers: &impl Peers,
@@ -331,7 +349,8 @@ async fn plan_join(
     let mut local = assign_ids(config, &members)?;
 
     let urls = local.remote_urls(&config.name);
-    let mut existing = fetch_members(&config.name, &urls, peers).await?;
+    let first = fetch_members(&config.name, &urls, peers).await?;
+    let mut existing = find_seat(local.own(&config.name)?, &first, &urls, peers).await.unwrap_or(first);
     existing.members.sort_by_key(|member| member.id);
     if let Err(reason) = adopt_cluster_ids(&mut local, &existing.members, resolver) {
         return Err(BootstrapError::UnconfirmedMembers {
