@@ -214,7 +214,9 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
     // Without these flags, a majority founds its cluster beside a founder with a wrong certificate, as in etcd.
     if evidence.flags.repairs_itself || founding.waits_for_all {
         let of_founder = founding.others.iter().find_map(|other| rejection_of(other, &evidence.answers));
-        if let Some(reason) = of_founder.or(evidence.peer_port.rejection.as_deref()) {
+        // A rejected caller may be a mere probe, so it counts only where no founder can be asked.
+        let of_caller = evidence.peer_port.rejection.as_deref().filter(|_| founding.others.is_empty());
+        if let Some(reason) = of_founder.or(of_caller) {
             return Verdict::Wait(Pending::Rejection(reason.to_owned()));
         }
     }

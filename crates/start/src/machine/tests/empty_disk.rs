@@ -175,3 +175,10 @@ fn with_auto_repair_no_cluster_is_founded_beside_a_founder_that_rejects_requests
     assert_eq!(scene(rejected()).with_auto_repair().outcome(), None);
     assert_eq!(scene(rejected()).outcome(), scene(Answer::Silent).outcome());
 }
+
+#[test]
+fn a_rejected_caller_does_not_delay_founders_that_can_ask_each_other() {
+    let starting = vec![(2, 0, Answer::Empty), (3, 0, Answer::Empty)];
+    let scene = Scene { starting, rejected_caller: Some("alert".to_owned()), ..beside(&[]) }.with_auto_repair();
+    assert!(matches!(scene.action(), Action::Run(Permit::First { .. })));
+}

@@ -66,6 +66,8 @@ pub struct Scene {
     /// The file `cluster-exists`.
     pub has_met_cluster: bool,
     pub delivery: Delivery,
+    /// Why a caller's TLS handshake fails.
+    pub rejected_caller: Option<String>,
 }
 
 /// A start that is under way, and its next action.
@@ -102,6 +104,7 @@ impl Scene {
             waits_for_founders: false,
             has_met_cluster: false,
             delivery: Delivery::Taken,
+            rejected_caller: None,
         }
     }
 
@@ -211,6 +214,7 @@ impl Scene {
     fn answer(&self, now: MemberTime, questions: &Questions) -> Heard {
         let lists = questions.lists.iter().map(|url| (url.clone(), self.list_at(now, url))).collect();
         let mut heard = Heard { lists, ..Heard::default() };
+        heard.port.rejection.clone_from(&self.rejected_caller);
         let is_current =
             self.running.len() >= majority(self.list.voters().count()) && now.as_millis() >= self.quorum_from;
         for peer in self.running.iter().map(|number| member(*number)) {
