@@ -50,6 +50,13 @@ impl CoreView {
     pub fn without(self, member_id: MemberId) -> Self {
         Self { left_out: Some(member_id), ..self }
     }
+
+    /// Whether the peer at `url` is the other side of a split brain. Its data differ without any corruption, and an
+    /// alarm would stop the writes of this side.
+    async fn has_forced_new_cluster(&self, url: &Url) -> bool {
+        let fork = questions::members_of(&self.dialer, url, self.deadline).await.ok().and_then(|list| list.fork);
+        fork.is_some_and(|fork| self.core.raft().consensus().has_writes_beyond(fork))
+    }
 }
 
 impl View for CoreView {
@@ -110,6 +117,10 @@ impl View for CoreView {
                 Ok(PeerHash { hash: answer.hash, compact_revision: answer.compact_revision, revision })
             };
             match hashed.await {
+                Ok(_) if self.has_forced_new_cluster(&url).await => {
+                    let reason = "it has left this cluster with `kvorumutl recover` or --force-new-cluster";
+                    return Err(HashUnanswered::Unanswered(Unanswered::Rejected(reason.to_owned())));
+                }
                 Ok(hash) => return Ok(hash),
                 Err(unanswered) => last = unanswered,
             }
