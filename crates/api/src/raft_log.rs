@@ -32,14 +32,31 @@ impl Position {
 pub struct Fork {
     /// The name of the new history.
     pub history: HistoryName,
-    /// The last entry that the new history took over.
+    /// The name of the former history, if it had one.
+    pub parent: Option<HistoryName>,
+    /// The last entry that the new history took over from `parent`.
     pub shared: Position,
+    /// The last entry that it shares with every earlier history. Differs from `shared` if `parent` was forced too.
+    pub shared_with_all: Position,
 }
 
 impl Fork {
-    /// Whether the new history lacks the entry at `position` in the log of a member whose history has the name `own`.
+    /// Whether the new history may lack the entry at `position` in the log of a member whose history has the name
+    /// `own`.
     pub fn lacks(self, own: Option<HistoryName>, position: Position) -> bool {
-        own != Some(self.history) && (position.index > self.shared.index || position.term > self.shared.term)
+        let shared = if own == self.parent { self.shared } else { self.shared_with_all };
+        own != Some(self.history) && (position.index > shared.index || position.term > shared.term)
+    }
+
+    /// The fork of a saved or received history, if that began with a forced new cluster.
+    pub fn of_history(history: &raftpb::History) -> Option<Self> {
+        let fork = history.fork?;
+        Some(Self {
+            history: HistoryName(history.name?),
+            parent: fork.parent.map(HistoryName),
+            shared: Position { index: LogIndex(fork.index()), term: Term(fork.term()) },
+            shared_with_all: Position { index: LogIndex(fork.first_index()), term: Term(fork.first_term()) },
+        })
     }
 }
 

@@ -31,8 +31,8 @@ pub struct Forced {
     pub written: Vec<Entry>,
     /// The hard state to write together with `written`. It commits every entry.
     pub hard_state: HardState,
-    /// The last entry that the new cluster has in common with the former one.
-    pub shared: Position,
+    /// The last entry that the new cluster has in common with the former one. `None` if the member was alone already.
+    pub shared: Option<Position>,
 }
 
 /// A change of the membership in the log cannot be read.
@@ -90,7 +90,7 @@ pub fn force(
         false => HardState { term, vote: Some(own_id), commit },
     };
     let position_of = |entry: &Entry| Position { index: LogIndex(entry.index()), term: Term(entry.term()) };
-    let shared = kept.last().map_or(log.snapshot, position_of);
+    let shared = (!written.is_empty()).then(|| kept.last().map_or(log.snapshot, position_of));
     Ok(Forced { kept, written, hard_state, shared })
 }
 

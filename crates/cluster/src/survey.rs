@@ -43,7 +43,7 @@ pub struct Standing {
     pub last: Position,
     /// The last entry that it knows to be committed.
     pub committed: Position,
-    /// No committed entry after this one is a client's write. Known only for a member's own files, and never sent.
+    /// No entry after this one is a client's write. Known only for a member's own files, and never sent.
     #[serde(skip)]
     pub last_write: Option<Position>,
     /// How far it knows each member to have stored the log.

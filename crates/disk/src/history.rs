@@ -59,6 +59,7 @@ impl HistoryFile {
             confirmations: rest.confirmations,
             commit_index: rest.commit_index.filter(|_| is_same_term),
             commit_term: rest.commit_term.filter(|_| is_same_term),
+            last_index: rest.last_index.filter(|_| is_same_term),
             last_write_index: rest.last_write_index,
             last_write_term: rest.last_write_term,
             ..synced
@@ -99,8 +100,7 @@ impl HistoryFile {
 
 /// What the first record holds.
 fn lasting_part(history: &History) -> History {
-    let History { name, fork_index, fork_term, .. } = *history;
-    History { name, terms: history.terms.clone(), fork_index, fork_term, ..History::default() }
+    History { name: history.name, terms: history.terms.clone(), fork: history.fork, ..History::default() }
 }
 
 fn encode(history: &History) -> Vec<u8> {

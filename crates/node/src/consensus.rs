@@ -34,7 +34,7 @@ use self::convert::{
     from_raft_conf_state, to_raft_conf_state, to_raft_entry, to_raft_hard_state, to_raft_message, translate_conf_change,
 };
 pub use self::fences::{DataLoss, InvalidMessage, MessageError};
-pub use self::fork::{fork_in, last_write_in};
+pub use self::fork::last_write_in;
 use self::history::KnownHistory;
 pub use self::history::{lacks_committed_entry, lacks_confirmed_entries};
 use self::marks::Mark;

@@ -39,7 +39,7 @@ pub const FIRST_ELECTION: HeaderName = HeaderName::from_static("x-kvorum-first-e
 pub const LOG_HOLDERS: HeaderName = HeaderName::from_static("x-kvorum-log-holders");
 
 /// A header of the response to `/members`, and of the notice that the caller was removed: the responding member's
-/// [`Fork`], as the history's name, the index and the term, in hexadecimal and separated by commas.
+/// [`Fork`], as hexadecimal numbers that are separated by commas.
 const FORK: HeaderName = HeaderName::from_static("x-kvorum-fork");
 
 /// Says that the responding member is starting with an empty disk. That member sends it, with the value 1, in its
@@ -208,16 +208,20 @@ pub fn parse_id(text: &str) -> Option<u64> {
 }
 
 pub fn add_fork(headers: &mut HeaderMap, fork: Option<Fork>) {
-    let Some(Fork { history, shared }) = fork else { return };
-    let value = format!("{:x},{:x},{:x}", history.0, shared.index.0, shared.term.0);
-    headers.insert(FORK, HeaderValue::try_from(value).expect("hexadecimal digits and commas are a header value"));
+    let Some(Fork { history, parent, shared, shared_with_all: first }) = fork else { return };
+    let parent = parent.map_or_else(String::new, |name| to_hex(name.0));
+    let numbers = [history.0, shared.index.0, shared.term.0, first.index.0, first.term.0].map(to_hex).join(",");
+    let value = HeaderValue::try_from(format!("{numbers},{parent}"));
+    headers.insert(FORK, value.expect("hexadecimal digits and commas are a header value"));
 }
 
 /// Reads what [`add_fork`] writes.
 pub fn fork(headers: &HeaderMap) -> Option<Fork> {
     let mut numbers = text(headers, &FORK)?.split(',').map(parse_id);
     let history = HistoryName(numbers.next()??);
-    Some(Fork { history, shared: Position { index: LogIndex(numbers.next()??), term: Term(numbers.next()??) } })
+    let mut position = || Some(Position { index: LogIndex(numbers.next()??), term: Term(numbers.next()??) });
+    let (shared, shared_with_all) = (position()?, position()?);
+    Some(Fork { history, parent: numbers.next()?.map(HistoryName), shared, shared_with_all })
 }
 
 /// Whether the member that sent these response headers supports streams.

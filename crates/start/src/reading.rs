@@ -196,7 +196,7 @@ fn examine(files: &MemberFiles, settings: &Settings, database: &mut impl Databas
         term: log.hard_state.term,
         last: log.last_position(),
         committed: log.committed_position(),
-        last_write: Some(last_write_in(&history, log.committed_position())),
+        last_write: Some(last_write_in(&history, log.last_position())),
         removed: data.removed.clone(),
         ticket: Some(ticket),
         ..Standing::of_history(data.member_id, &history)
@@ -327,7 +327,8 @@ fn origin_of(files: &MemberFiles, database: &impl Database, is_database_damaged:
     let is_blank = name == Some(HistoryName::ORIGINAL) && ends_in_bootstrap && history.terms.is_empty();
 
     let standing = Standing::of_history(owner.map(|owner| owner.node_id).unwrap_or_default(), &history);
-    let last_write = Some(last_write_in(&history, committed));
+    let end = log.as_ref().map(RecoveredLog::last_position).filter(|last| last.index > committed.index);
+    let last_write = Some(last_write_in(&history, end.unwrap_or(committed)));
     FileIdentity {
         owner: owner.map(|owner| (owner.cluster_id, owner.node_id)),
         members: database.iter().flat_map(|database| database.membership.members.keys()).copied().collect(),

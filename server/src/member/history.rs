@@ -23,8 +23,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 pub struct HistoryKeeper {
     /// This lock is taken before raft's and held during the write, so that an older state never overwrites a newer one.
     file: Arc<Mutex<HistoryFile>>,
-    /// False with `--unsafe-no-fsync`. Only the history's name and fork are saved then: a power loss may drop confirmed
-    /// entries, and saved log positions would make that look like disks that were rolled back.
+    /// False with `--unsafe-no-fsync`. Confirmations, commits and terms are not saved then: a power loss may drop
+    /// confirmed entries, and they would make that look like disks that were rolled back.
     is_log_synced: bool,
 }
 
@@ -63,8 +63,8 @@ impl HistoryKeeper {
     /// deleted.
     fn write(&self, file: &mut HistoryFile, mut history: History) {
         if !self.is_log_synced {
-            let History { name, fork_index, fork_term, .. } = history;
-            history = History { name, fork_index, fork_term, ..History::default() };
+            let History { name, fork, last_index, last_write_index, last_write_term, .. } = history;
+            history = History { name, fork, last_index, last_write_index, last_write_term, ..History::default() };
         }
         if let Err(error) = file.write(history) {
             static FAILED: RepeatLimit = RepeatLimit::per_minute(1);

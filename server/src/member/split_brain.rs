@@ -13,7 +13,6 @@ pub fn report(core: &Core, fork: Fork) {
         let last_write = core.raft().consensus().last_write();
         tracing::error!(
             other_history = %fork.history,
-            last_shared_index = fork.shared.index.0,
             last_write_index = last_write.index.0,
             hint = "keep a copy of the data directories of both sides. Then stop the members of the side whose writes \
                 you give up, and move their data away",

@@ -156,7 +156,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
     let resumption = notes::resumption(&files).map_err(StartError::of)?.filter(|_| is_restart);
     consensus.resume_after_rollback(resumption.as_ref().map(Resumption::floor).unwrap_or_default());
     consensus.compare_logs_before_voting(voters_at_join);
-    let history = resume_history(config, &files, is_restart, start.forced_after, &mut consensus, &reader)?;
+    let history = resume_history(config, &files, is_restart, is_forced, start.shared, &mut consensus, &reader)?;
 
     // Give each stored lease a timer, and collect the settings of the replica.
     let ids = Arc::new(RequestIds::new(start.metadata.node_id, unix_milliseconds()));
@@ -250,18 +250,20 @@ fn prepare_folders(files: &MemberFiles, config: &Config, is_restart: bool, is_fo
 }
 
 /// Gives raft the contents of the file `member/history`, with which members detect lost or foreign data, and saves the
-/// result. A new cluster that was forced after the entry `forced_after` begins a history with a new name instead.
+/// result. A forced new cluster begins a history with a new name instead; `shared` is [`Forced::shared`].
 fn resume_history(
     config: &Config,
     files: &MemberFiles,
     is_restart: bool,
-    forced_after: Option<Position>,
+    is_forced: bool,
+    shared: Option<Position>,
     consensus: &mut Consensus,
     reader: &kvorum_store::Reader,
 ) -> Result<HistoryKeeper, StartError> {
     let file = HistoryFile::of(files);
-    if let Some(shared) = forced_after {
-        consensus.begin_history(shared);
+    if is_forced {
+        // An unreadable file must not stop the last resort.
+        consensus.begin_history(&file.read().unwrap_or_default(), shared);
     } else {
         let stored = if is_restart { file.read().map_err(StartError::of)? } else { raftpb::History::default() };
         consensus.resume_history(&stored, reader).map_err(|error| StartError::new("database", error))?;
@@ -313,8 +315,8 @@ struct StartedLog {
     metadata: WalMetadata,
     wal: Wal,
     start: Start,
-    /// The last entry that was taken over, if the member has forced a new cluster.
-    forced_after: Option<Position>,
+    /// [`Forced::shared`], if the member has forced a new cluster.
+    shared: Option<Position>,
 }
 
 /// Creates the empty write-ahead log of a member that founds or joins a cluster.
@@ -393,7 +395,7 @@ impl Log {
         let Some(JudgedLog { log, before_received, data, .. }) = self.judged.take() else {
             let founders = || Ok::<_, StartError>(self.bootstrap_members);
             let start = kvorum_node::restart(RecoveredLog::default(), restored, founders)?;
-            return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start, forced_after: None });
+            return Ok(StartedLog { metadata: self.metadata, wal: self.wal, start, shared: None });
         };
 
         // The database came from the leader, and a crash may have kept the log from recording that. Write the missing
@@ -406,7 +408,7 @@ impl Log {
             backend.clear_received_mark().map_err(StartError::of)?;
         }
 
-        let (log, forced_after) = match permit {
+        let (log, shared) = match permit {
             Permit::Force => self.force(log, restored, &[])?,
             Permit::Recover(_) => self.force(log, restored, &seats(data.members.values(), data.member_id))?,
             Permit::Restart | Permit::First { .. } => (log, None),
@@ -414,7 +416,7 @@ impl Log {
 
         let founders = || self.founders_again(config);
         let start = kvorum_node::restart(log, restored, founders)?;
-        Ok(StartedLog { metadata: self.metadata, wal: self.wal, start, forced_after })
+        Ok(StartedLog { metadata: self.metadata, wal: self.wal, start, shared })
     }
 
     /// Forces a new cluster: all entries of the log are kept and count as committed, followed by configuration changes
@@ -446,7 +448,7 @@ impl Log {
             if seats.is_empty() { "--force-new-cluster" } else { "kvorumutl recover" }
         );
         let entries = kept.into_iter().chain(written).collect();
-        Ok((RecoveredLog { hard_state, snapshot, conf_state, entries }, Some(shared)))
+        Ok((RecoveredLog { hard_state, snapshot, conf_state, entries }, shared))
     }
 
     /// The founders of the cluster, for a member whose first start was interrupted before its log had the first

@@ -96,16 +96,30 @@ pub struct History {
     /// Only in requests for votes: an index from which on all entries of the sender have the term of its last one.
     #[prost(uint64, optional, tag = "12")]
     pub last_term_index: ::core::option::Option<u64>,
-    /// If the history began with a forced new cluster: the last entry that it took over from the history before.
-    #[prost(uint64, optional, tag = "13")]
-    pub fork_index: ::core::option::Option<u64>,
+    /// Set if the history began with a forced new cluster.
+    #[prost(message, optional, tag = "13")]
+    pub fork: ::core::option::Option<Fork>,
+    /// With last_index: no later entry up to that index is a client's write that may have been acknowledged.
     #[prost(uint64, optional, tag = "14")]
-    pub fork_term: ::core::option::Option<u64>,
-    /// Only in the file: no later entry up to the commit index is a client's write.
-    #[prost(uint64, optional, tag = "15")]
     pub last_write_index: ::core::option::Option<u64>,
-    #[prost(uint64, optional, tag = "16")]
+    #[prost(uint64, optional, tag = "15")]
     pub last_write_term: ::core::option::Option<u64>,
+}
+/// Where a forced new cluster has left the histories before it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fork {
+    /// The name of the history that it was forced on, and the last entry that it took over.
+    #[prost(uint64, optional, tag = "1")]
+    pub parent: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub index: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub term: ::core::option::Option<u64>,
+    /// The same entry for the first of several forced clusters in a row.
+    #[prost(uint64, optional, tag = "4")]
+    pub first_index: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    pub first_term: ::core::option::Option<u64>,
 }
 /// A member has stored the committed entries up to an index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -299,7 +299,8 @@ fn a_learner_that_rejects_requests_is_not_given_up_like_a_silent_one() {
 #[test]
 fn beside_a_recovered_cluster_only_a_write_after_its_fork_keeps_a_member_out() {
     let at = |index, term| Position { index: LogIndex(index), term: Term(term) };
-    let fork = Fork { history: HistoryName(9), shared: at(20, 2) };
+    let fork =
+        Fork { history: HistoryName(9), parent: cluster().history, shared: at(20, 2), shared_with_all: at(5, 2) };
     let recovered =
         PeerMembers { members: vec![member(2)], history: Some(fork.history), fork: Some(fork), ..cluster() };
     let witness = Witness { cluster: recovered, is_current: true, standing: Some(standing(2, 2, 24, false)) };

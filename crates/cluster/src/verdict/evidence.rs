@@ -352,7 +352,7 @@ pub struct Running {
     /// The member has served clients since it was started.
     pub has_served: bool,
     pub history: Option<HistoryName>,
-    /// No entry after this one is a client's write that is committed.
+    /// No entry after this one is a client's write that may have been acknowledged.
     pub last_write: Position,
     /// This is the first run on these data: the member has founded its cluster, or was just restored.
     pub is_first_run: bool,

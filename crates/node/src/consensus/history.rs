@@ -49,7 +49,7 @@ use kvorum_store::{ReadError, Reader};
 use raft::ProgressState;
 
 use super::fences::{DataLoss, InvalidMessage, MessageError};
-use super::fork::{fork_in, last_write_in};
+use super::fork::{last_write_in, next_fork};
 use super::{Consensus, Role};
 use crate::bootstrap::BOOTSTRAP_TERM;
 use crate::limits::TERM_STARTS_MAX;
@@ -71,8 +71,8 @@ pub(super) struct KnownHistory {
     /// The id of the history. `None` in a member that joins, and in data of etcd or an earlier release, until a leader
     /// provides the name.
     name: Option<HistoryName>,
-    /// If the history began with a forced new cluster: the last entry that it took over; see [`fork`](super::fork).
-    shared_until: Option<Position>,
+    /// Set if the history began with a forced new cluster; see [`fork`](super::fork).
+    fork: Option<raftpb::Fork>,
     /// For each member, the highest committed index that it is known to have stored. [`NO_ENTRY_STORED`] marks a
     /// founder of a restored cluster that has stored no entry of that cluster.
     confirmed: BTreeMap<MemberId, LogIndex>,
@@ -134,7 +134,7 @@ impl KnownHistory {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             name: None,
-            shared_until: None,
+            fork: None,
             confirmed: BTreeMap::new(),
             hearsay: BTreeMap::new(),
             terms: BTreeMap::new(),
@@ -192,8 +192,7 @@ impl KnownHistory {
         raftpb::History {
             confirmations: confirmations.collect(),
             terms: terms.collect(),
-            fork_index: self.shared_until.map(|shared| shared.index.0),
-            fork_term: self.shared_until.map(|shared| shared.term.0),
+            fork: self.fork,
             ..self.name_only()
         }
     }
@@ -221,7 +220,7 @@ impl Consensus {
         }
 
         self.history.name = stored.name.map(HistoryName);
-        self.history.shared_until = fork_in(stored).map(|fork| fork.shared);
+        self.history.fork = stored.fork;
         self.last_write = last_write_in(stored, self.applied_position());
         self.history.confirmed = self.valid_confirmations(stored);
         self.history.add_terms(terms_in(stored));
@@ -229,16 +228,22 @@ impl Consensus {
         Ok(())
     }
 
-    /// Starts a history with a new random name. Called instead of [`Self::resume_history`] for a forced new cluster,
-    /// which has taken over the entries up to `shared`.
-    pub fn begin_history(&mut self, shared: Position) {
+    /// Starts a history with a new random name. Called instead of [`Self::resume_history`] for a new cluster that was
+    /// forced on the history `stored`, and took over the entries up to `shared`. That is `None` if the member was alone
+    /// already, so that it leaves nobody behind.
+    pub fn begin_history(&mut self, stored: &raftpb::History, shared: Option<Position>) {
         self.history.name = Some(HistoryName(mix(self.history.seed)));
-        self.history.shared_until = Some(shared);
+        self.history.fork = shared.map(|shared| next_fork(stored, shared)).or(stored.fork);
     }
 
     /// `None` unless this member knows that its history began with a forced new cluster.
     pub fn fork(&self) -> Option<Fork> {
-        Some(Fork { history: self.history.name?, shared: self.history.shared_until? })
+        Fork::of_history(&raftpb::History { fork: self.history.fork, ..self.history.name_only() })
+    }
+
+    /// Whether this process has led in `term`, and in no later one.
+    pub(super) fn has_led_in(&self, term: Term) -> bool {
+        self.history.led == term
     }
 
     pub fn history_name(&self) -> Option<HistoryName> {
@@ -274,10 +279,13 @@ impl Consensus {
         // write different entries after the commit index.
         history.terms.retain(|start| LogIndex(start.index()) <= committed);
         let commit_term = self.term_of_entry(committed).map(|term| term.0);
-        let last_write = self.last_write_until(committed);
+        self.with_last_write(raftpb::History { commit_index: Some(committed.0), commit_term, ..history })
+    }
+
+    fn with_last_write(&self, history: raftpb::History) -> raftpb::History {
+        let last_write = self.last_write();
         raftpb::History {
-            commit_index: Some(committed.0),
-            commit_term,
+            last_index: Some(self.last_index().0),
             last_write_index: Some(last_write.index.0),
             last_write_term: Some(last_write.term.0),
             ..history
@@ -395,11 +403,10 @@ impl Consensus {
         let committed = self.commit_index();
         raftpb::History {
             commit_index: Some(committed.0),
-            last_index: Some(self.last_index().0),
             skipped_to: self.skipped_to.map(|term| term.0),
             commit_term: self.term_of_entry(committed).map(|term| term.0),
             voters: if self.has_pending_change() { Vec::new() } else { self.conf_state().voters },
-            ..history
+            ..self.with_last_write(history)
         }
     }
 
@@ -577,8 +584,8 @@ impl Consensus {
 
         if is_believed {
             self.take_name(message, sender_history);
-            let fork = fork_in(sender_history).filter(|fork| Some(fork.history) == self.history.name);
-            self.history.shared_until = self.history.shared_until.or(fork.map(|fork| fork.shared));
+            let is_same = sender_history.name.map(HistoryName) == self.history.name;
+            self.history.fork = self.history.fork.or(sender_history.fork.filter(|_| is_same));
         }
         if sender_history.unverified() {
             return;
@@ -609,6 +616,7 @@ impl Consensus {
         }
         if is_from_leader(message.r#type()) {
             self.history.add_terms(terms_in(sender_history));
+            self.learn_last_write(sender_history);
         } else if self.history.name.is_none()
             && message.r#type() == MessageType::MsgHeartbeatResp
             && name.is_none_or(|name| name == HistoryName::ORIGINAL)

@@ -17,7 +17,7 @@ use kvorum_start::recover_request::{RecoverOrder, RecoverRequest};
 use prost::Message as _;
 
 use super::machine::consistent_index;
-use super::repairs::{RETURN_MILLISECONDS_MAX, ROUND_MILLISECONDS};
+use super::repairs::RETURN_MILLISECONDS_MAX;
 use super::restores::REST_MILLISECONDS;
 use super::{PROGRESS_CHECK_MILLISECONDS, World};
 use crate::bug::Bug;
@@ -37,7 +37,8 @@ pub struct Recovery {
     pub survivor: usize,
     /// `None` once the survivor has decided.
     pub request: Option<RecoverRequest>,
-    /// Set if the survivor has obeyed.
+    has_obeyed: bool,
+    /// Set if the survivor has obeyed, and has left members behind.
     fork: Option<Fork>,
 }
 
@@ -48,6 +49,13 @@ enum Peer {
     CutOff,
     Rejecting,
     Reachable,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Restart {
+    None,
+    Clean,
+    AfterCrash,
 }
 
 impl World {
@@ -68,8 +76,8 @@ impl World {
         self.run_for(outage)?;
 
         let Some(fork) = self.order_recovery(survivor)? else { return Ok(()) };
-        self.restart_some(survivor)?;
-        (0..self.machines.len()).try_for_each(|machine| self.tell_of_removal(machine, fork))
+        let running: Vec<usize> = (0..self.machines.len()).filter(|machine| self.is_awake(*machine)).collect();
+        running.into_iter().try_for_each(|machine| self.tell_of_removal(machine, fork))
     }
 
     fn lose_contact(&mut self, survivor: usize) {
@@ -100,7 +108,7 @@ impl World {
         let Some(Contents::Sound(data)) = self.read_disk(survivor, true).contents else { return Ok(None) };
         let order = Some(RecoverOrder { last: data.last, copy_unix_seconds: None });
         let request = Some(RecoverRequest { nonce: 0, order, is_abandoned: false });
-        self.recovery = Some(Recovery { survivor, request, fork: None });
+        self.recovery = Some(Recovery { survivor, request, has_obeyed: false, fork: None });
         self.boot(survivor)?;
 
         let deadline = self.now + RETURN_MILLISECONDS_MAX;
@@ -138,7 +146,8 @@ impl World {
         let learners = seats(judged.data.members.values(), host.id);
         let forced = forced::force(judged.log, consistent_index(&host.backend), host.id, &learners);
         let shared = forced.map_err(|error| Violation::new("members restart", error.to_string()))?.shared;
-        self.recovery = Some(Recovery { survivor, request: None, fork: Some(Fork { history: RECOVERED, shared }) });
+        let fork = shared.map(|shared| Fork { history: RECOVERED, parent: None, shared, shared_with_all: shared });
+        self.recovery = Some(Recovery { survivor, request: None, has_obeyed: true, fork });
         self.count("recovered");
         self.kill(survivor);
         Ok(())
@@ -146,30 +155,30 @@ impl World {
 
     /// Whether the machine has left the simulated history, and so must not start again.
     pub(super) fn has_recovered(&self, machine: usize) -> bool {
-        self.recovery.as_ref().is_some_and(|recovery| recovery.survivor == machine && recovery.fork.is_some())
+        self.recovery.as_ref().is_some_and(|recovery| recovery.survivor == machine && recovery.has_obeyed)
     }
 
-    /// A member must know after a restart too whether it has later writes.
-    fn restart_some(&mut self, survivor: usize) -> Result<(), Violation> {
-        for other in self.members() {
-            if other != survivor && self.is_awake(other) && self.random.chance(400) {
-                self.machines[other].save_history();
-                self.kill(other);
-                self.boot(other)?;
-            }
-        }
-        let pause = self.random.below(ROUND_MILLISECONDS);
-        self.run_for(pause)
-    }
-
-    /// The network has healed, and the recovered member rejects a connection of this one.
+    /// The network has healed, and the recovered member rejects a connection of this one, which may have restarted.
     fn tell_of_removal(&mut self, machine: usize, fork: Fork) -> Result<(), Violation> {
+        let known_commit = self.committed_at(machine).index;
+        let restart = one_of(&mut self.random, &[Restart::None, Restart::Clean, Restart::AfterCrash]);
+        if restart == Restart::Clean {
+            self.machines[machine].save_history();
+        }
+        if restart != Restart::None {
+            self.kill(machine);
+            self.boot(machine)?;
+        }
+
         let Some(running) = self.machines[machine].running.as_ref() else { return Ok(()) };
         let is_lacking = |entry: &&LogEntry| fork.lacks(None, entry.position()) && is_client_write(entry);
         let first_write = running.log.values().find(is_lacking).map(|entry| entry.index);
-        // The entries before a snapshot are unknown, and may be writes.
-        let may_have_write = first_write.is_some() || fork.lacks(None, running.log_begins);
-        let has_committed_write = first_write.is_some_and(|index| index <= self.committed_at(machine).index);
+        let has_committed_write = first_write.is_some_and(|index| index <= known_commit);
+        // The entries before a snapshot are unknown, and so are the applied ones just before a crash.
+        let may_have_write = first_write.is_some()
+            || fork.lacks(None, running.log_begins)
+            || running.raft.has_writes()
+            || restart == Restart::AfterCrash;
 
         let id = self.machines[machine].id;
         let fork = Some(fork).filter(|_| !self.has(Bug::SplitBrainGivesWay));

@@ -156,9 +156,69 @@ fn a_majority_with_one_later_write_keeps_serving_and_reports_the_split() {
 }
 
 #[test]
+fn a_write_just_before_a_crash_outlasts_a_recovery_and_a_forgotten_force_flag() {
+    run(async {
+        let mut cluster = recovered_in_isolation(&[REPAIR]).await;
+        until("the majority writes", async || cluster.client(1).try_put(put("later", "kept")).await).await;
+        cluster.members[1..].iter_mut().for_each(Member::kill);
+
+        // The second forced cluster begins at a later entry than that write.
+        for _ in 0..5 {
+            write(&cluster.members[0], "recovered").await;
+        }
+        relaunch(&mut cluster.members[0], vec!["--force-new-cluster".to_owned()]);
+        write(&cluster.members[0], "forced").await;
+
+        cluster.network().heal();
+        cluster.members[1..].iter_mut().for_each(|member| member.launch().expect("it starts"));
+        for member in &cluster.members[1..] {
+            member.until_logged(SPLIT_BRAIN).await;
+            assert_eq!(read(member, "later").await.1.as_deref(), Some("kept"));
+        }
+    });
+}
+
+#[test]
+fn the_other_side_of_a_split_raises_no_corrupt_alarm() {
+    run(async {
+        let cluster = recovered_in_isolation(&["--corrupt-check-time=200ms"]).await;
+        write(&cluster.members[0], "recovered").await;
+        write(&cluster.members[1], "later").await;
+        cluster.network().heal();
+
+        let logs = || cluster.members[1].log() + &cluster.members[2].log();
+        until_value("hashes are compared", || logs().matches("it has left this cluster").count(), |n| *n > 2).await;
+        assert_whole(&cluster.members[1..]).await;
+    });
+}
+
+#[test]
+fn an_empty_member_finds_its_seat_beside_a_member_with_later_writes() {
+    run(async {
+        let mut cluster = cluster_of(3, &[]).await;
+        // A joining member asks its peers in the order of their URLs.
+        cluster.members.sort_by(|one, other| one.peer_url().cmp(other.peer_url()));
+        cluster.move_leader(0).await;
+        cluster.members[2].stop();
+        write(&cluster.members[0], "later").await;
+        cluster.members[0].stop();
+        lose_disk(&mut cluster.members[1]);
+        launch_again(&mut cluster.members[2]).await;
+        recover(&cluster.members[2], "y\n").check(0, &[]);
+        cluster.members[0].launch().expect("it starts");
+        cluster.members[0].until_logged(SPLIT_BRAIN).await;
+
+        let listed = cluster.initial_cluster();
+        cluster.members[1].set_initial_cluster(listed, true);
+        cluster.members[1].launch().expect("it starts");
+        assert_whole(&cluster.members[1..]).await;
+    });
+}
+
+#[test]
 fn a_majority_that_has_only_elected_leaders_rejoins() {
     run(async {
-        let cluster = recovered_in_isolation(&[REPAIR]).await;
+        let mut cluster = recovered_in_isolation(&[REPAIR, "--unsafe-no-fsync"]).await;
         for _ in 0..6 {
             let leader = until("the majority has a leader", async || {
                 let status = cluster.client(1).status().await;
@@ -169,6 +229,12 @@ fn a_majority_that_has_only_elected_leaders_rejoins() {
             let (index, _, target_id) = leader.await;
             // A transfer that fails leaves the test as valid.
             drop(cluster.client(index).maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await);
+        }
+
+        // The members must still know after a restart that they have no later write.
+        for member in &mut cluster.members[1..] {
+            member.stop();
+            member.restart().expect("it serves");
         }
 
         cluster.network().heal();
