@@ -80,7 +80,7 @@ impl ReplyWriter {
             let Some((_, length)) = parse_head(&self.head) else { return };
             self.head.clear();
             if self.is_stream {
-                json.reserve(expected_json_bytes(length.min(bytes.len())));
+                json.last.reserve(expected_json_bytes(length.min(bytes.len())));
                 json.last.push_str("{\"result\":");
             }
             let writer = Writer::new(self.fields, length, self.is_stream, &mut json.last);
@@ -105,25 +105,9 @@ pub struct Json {
 }
 
 impl Json {
-    /// Removes the first piece that ends a message of a stream.
-    pub fn take_line(&mut self) -> Option<Bytes> {
-        self.lines.pop_front()
-    }
-
     /// Removes the first piece, even if its message continues.
     pub fn take(&mut self) -> Option<Bytes> {
-        self.take_line().or_else(|| (!self.last.is_empty()).then(|| self.take_last()))
-    }
-
-    /// The length of what follows the last newline.
-    #[must_use]
-    pub fn unfinished_bytes(&self) -> usize {
-        self.last.len()
-    }
-
-    /// Makes room for so many more bytes of the current message, so that it is not copied as it grows.
-    pub fn reserve(&mut self, bytes: usize) {
-        self.last.reserve(bytes);
+        self.lines.pop_front().or_else(|| (!self.last.is_empty()).then(|| self.take_last()))
     }
 
     fn take_last(&mut self) -> Bytes {

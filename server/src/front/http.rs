@@ -12,6 +12,7 @@ mod gateway;
 mod member_health;
 mod pages;
 mod router;
+mod shared_json;
 mod shared_stream;
 mod variables;
 mod websocket;

@@ -29,7 +29,7 @@ pub use grpc::{
 };
 pub use incomplete_message::IncompleteMessage;
 pub use inflate_turns::InflateTurns;
-pub use payload::{Payload, decline_offer};
+pub use payload::Payload;
 pub use port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
 pub use reply_channel::{ReplyPart, ReplyReceiver};
 pub use socket::{Flusher, GatheringSocket, gather};

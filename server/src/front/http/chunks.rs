@@ -2,15 +2,17 @@
 //! each chunk by itself, and stop silently at one that holds more or less.
 //!
 //! A chunk begins with its length, so a message that arrives in pieces is collected first. That needs a grant. Only a
-//! watch sends pieces, and it holds no grant itself.
+//! watch sends pieces, and it holds no grant itself. The grant ends with the collection, and what then waits for the
+//! client is [shared](super::shared_json) with other watchers.
 
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use kvorum_gateway::reply::Json;
 
+use super::body::Chunk;
+use super::shared_json::{Block, PRIVATE_BYTES_MAX, Share};
 use crate::limits::JSON_CHUNK_BYTES_FLOOR;
 use crate::memory::{Account, Charge, Grant, Pool, Purpose};
 
@@ -26,9 +28,68 @@ pub enum Framing {
     Other,
 }
 
+/// The part of a message that is converted and not sent yet.
+#[derive(Default)]
+pub struct Collector {
+    collection: Collection,
+    blocks: Vec<Rc<Block>>,
+    /// What follows the blocks.
+    end: Vec<u8>,
+    /// The length of the blocks and the end together.
+    bytes: usize,
+}
+
+impl Collector {
+    /// Adds the next piece of a message, and returns the message once it is complete.
+    pub fn add(&mut self, json: Bytes, account: &Rc<Account>) -> Option<Chunk> {
+        let is_complete = json.ends_with(b"\n");
+        let chunk = if is_complete && self.bytes == 0 && json.len() <= PRIVATE_BYTES_MAX {
+            Chunk::new(json, account)
+        } else {
+            self.append(&json);
+            is_complete.then(|| self.take(account))?
+        };
+        self.collection = Collection::Undecided;
+        Some(chunk)
+    }
+
+    /// Waits for the memory to collect the rest of the message, of about `expected_bytes`. If the message is too large
+    /// for that, returns the part that has arrived.
+    pub fn poll_room(
+        &mut self,
+        expected_bytes: usize,
+        account: &Rc<Account>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Chunk>> {
+        if self.bytes == 0 || ready!(self.collection.poll_keep(self.bytes, expected_bytes, account, context)) {
+            return Poll::Ready(None);
+        }
+        Poll::Ready(Some(self.take(account)))
+    }
+
+    fn append(&mut self, json: &[u8]) {
+        self.bytes += json.len();
+        self.end.extend_from_slice(json);
+
+        let mut start = 0;
+        while let Some(block) = Block::first_of(&self.end[start..]) {
+            start += block.json().len();
+            self.blocks.push(block);
+        }
+        self.end.drain(..start);
+    }
+
+    fn take(&mut self, account: &Rc<Account>) -> Chunk {
+        self.bytes = 0;
+        let shares = std::mem::take(&mut self.blocks).into_iter().map(|block| Share::new(block, account)).collect();
+        // The copy leaves out the buffer's spare capacity, which is not counted.
+        Chunk::with_shares(shares, Bytes::copy_from_slice(&std::mem::take(&mut self.end)), account)
+    }
+}
+
 /// What happens to the message of which only a part is converted.
 #[derive(Default)]
-pub enum Collection {
+enum Collection {
     #[default]
     Undecided,
     /// The converted part counts as the state of a waiting call, because only the grant can free it.
@@ -45,16 +106,14 @@ pub enum Collection {
 }
 
 impl Collection {
-    /// Whether the unfinished message in `json` must wait for its rest, of about `expected_bytes`. Pending until there
-    /// is memory for that.
-    pub fn poll_keep(
+    /// Whether the converted part must wait for the rest of its message. Pending until there is memory for that.
+    fn poll_keep(
         &mut self,
-        json: &mut Json,
+        converted_bytes: usize,
         expected_bytes: usize,
         account: &Rc<Account>,
         context: &mut Context<'_>,
     ) -> Poll<bool> {
-        let converted_bytes = json.unfinished_bytes();
         loop {
             *self = match self {
                 Self::Undecided if converted_bytes + expected_bytes > chunk_bytes_max(account) => Self::cut(),
@@ -64,7 +123,6 @@ impl Collection {
                 },
                 Self::Waiting { grant, .. } => {
                     let granted = ready!(Pin::new(grant).poll(context));
-                    json.reserve(expected_bytes);
                     // The client has nothing to read meanwhile, so it must not count as stalled.
                     let held = account.charge(Purpose::Served, granted.bytes());
                     Self::Collecting { bytes_max: chunk_bytes_max(account).max(held.bytes()), held }

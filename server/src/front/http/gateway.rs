@@ -25,8 +25,8 @@ use kvorum_gateway::{routes, status};
 use kvorum_net::grpc::{CallHeaders, parse_timeout};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::body::{Interrupted, RequestBody, ResponseBody, discard};
-use super::chunks::{Collection, Framing, split_newline};
+use super::body::{Chunk, Interrupted, RequestBody, ResponseBody, discard};
+use super::chunks::{Collector, Framing, split_newline};
 use super::context::HttpContext;
 use super::shared_stream::SharedStream;
 use crate::front::services::watch::WatchStreams;
@@ -152,7 +152,7 @@ async fn begin(
         json: Json::default(),
         converted: None,
         is_stream,
-        collection: (is_stream && framing == Framing::Chunks).then(Collection::default),
+        collector: (is_stream && framing == Framing::Chunks).then(Collector::default),
         is_inside_message: false,
         takes_lock: matches!(method, GrpcMethod::Lock | GrpcMethod::Campaign),
         unsent: None,
@@ -199,10 +199,9 @@ fn failure(context: &HttpContext, status: &Status, is_stream: bool) -> Response<
     let json = error_json(status, is_stream);
     let mut response = Response::new(match is_stream {
         // As from etcd, the error of a stream is a chunk even if no message precedes it.
-        true => ResponseBody::Stream(Box::pin(futures_util::stream::iter([Ok(Payload::new(
-            json.into(),
-            &context.account,
-        ))]))),
+        true => {
+            ResponseBody::Stream(Box::pin(futures_util::stream::iter([Ok(Chunk::new(json.into(), &context.account))])))
+        }
         false => ResponseBody::whole(json, &context.account),
     });
     *response.status_mut() = StatusCode::from_u16(status::http_status(status.code)).expect("a valid status");
@@ -232,13 +231,13 @@ struct GatewayReply {
     converted: Option<Charge>,
     is_stream: bool,
     /// `None` unless each message must be one chunk.
-    collection: Option<Collection>,
+    collector: Option<Collector>,
     /// Whether a part of a message was sent, and its rest was not.
     is_inside_message: bool,
     /// A client that has gone must not get the lock.
     takes_lock: bool,
     /// What is sent next: the beginning of the reply, or the newline after a long message.
-    unsent: Option<Bytes>,
+    unsent: Option<Chunk>,
     /// The connection, if it does not report by itself that the client has gone.
     client: Option<SharedStream>,
     account: Rc<Account>,
@@ -247,7 +246,7 @@ struct GatewayReply {
 
 impl GatewayReply {
     /// Converts the next part of the reply; `None` at its end.
-    fn poll_json(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+    fn poll_json(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Chunk, Status>>> {
         self.watches.poll(context);
         loop {
             let part = match self.poll_converted(context) {
@@ -271,7 +270,7 @@ impl GatewayReply {
                 ReplyPart::Piece(piece) => self.convert(piece),
                 ReplyPart::End(result) => {
                     // The part of a message that was being collected is never sent.
-                    (self.replies, self.collection, self.json) = (None, None, Json::default());
+                    (self.replies, self.collector, self.json) = (None, None, Json::default());
                     return Poll::Ready(result.err().map(Err));
                 }
             }
@@ -279,20 +278,20 @@ impl GatewayReply {
     }
 
     /// Takes JSON that may be sent; `None` if more of the reply must be converted first.
-    fn poll_converted(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if let Some(line) = self.json.take_line() {
-            self.collection = self.collection.take().map(|_| Collection::Undecided);
-            return Poll::Ready(Some(line));
+    fn poll_converted(&mut self, context: &mut Context<'_>) -> Poll<Option<Chunk>> {
+        while let Some(json) = self.json.take() {
+            let chunk = match &mut self.collector {
+                Some(collector) => collector.add(json, &self.account),
+                None => Some(Chunk::new(json, &self.account)),
+            };
+            if chunk.is_some() {
+                return Poll::Ready(chunk);
+            }
         }
 
         self.converted = None;
-        if let Some(collection) = &mut self.collection
-            && self.json.unfinished_bytes() > 0
-            && ready!(collection.poll_keep(&mut self.json, self.writer.expected_bytes(), &self.account, context))
-        {
-            return Poll::Ready(None);
-        }
-        Poll::Ready(self.json.take())
+        let Some(collector) = &mut self.collector else { return Poll::Ready(None) };
+        collector.poll_room(self.writer.expected_bytes(), &self.account, context)
     }
 
     fn convert(&mut self, piece: Payload) {
@@ -300,33 +299,38 @@ impl GatewayReply {
         self.converted = Some(held);
         LATEST.with_borrow_mut(|latest| self.writer.write(piece, latest, &mut self.json));
 
-        let may_need_grant = self.collection.is_some() && self.json.unfinished_bytes() > 0;
+        let may_need_grant = self.collector.is_some() && self.writer.expected_bytes() > 0;
         if let Some(replies) = self.replies.as_mut().filter(|_| may_need_grant) {
             replies.hold_back();
         }
     }
 
-    /// The body of a reply that begins with `json`. If the rest of it is known by now, the response has a length.
-    fn into_body(mut self, first: Bytes) -> ResponseBody {
-        let mut json = Vec::from(first);
-        while !self.is_stream && json.len() < SHORT_REPLY_BYTES_MAX {
+    /// The body of a reply that begins with `first`. If the rest of it is known by now, the response has a length.
+    fn into_body(mut self, first: Chunk) -> ResponseBody {
+        if self.is_stream {
+            self.unsent = Some(first);
+            return ResponseBody::Stream(Box::pin(self));
+        }
+
+        let mut json = Vec::from(first.into_payload().into_parts().0);
+        while json.len() < SHORT_REPLY_BYTES_MAX {
             match self.poll_json(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(None) => return ResponseBody::whole(json, &self.account),
-                Poll::Ready(Some(Ok(more))) => json.extend_from_slice(&more),
+                Poll::Ready(Some(Ok(more))) => json.extend_from_slice(more.into_payload().bytes()),
                 Poll::Ready(Some(Err(_))) => {
                     return ResponseBody::Stream(Box::pin(futures_util::stream::iter([Err(Interrupted)])));
                 }
                 Poll::Pending => break,
             }
         }
-        self.unsent = Some(json.into());
+        self.unsent = Some(Chunk::new(json.into(), &self.account));
         ResponseBody::Stream(Box::pin(self))
     }
 }
 
 /// The data of the response body.
 impl Stream for GatewayReply {
-    type Item = Result<Payload, Interrupted>;
+    type Item = Result<Chunk, Interrupted>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let mut json = match self.unsent.take() {
@@ -334,16 +338,18 @@ impl Stream for GatewayReply {
             None => match ready!(self.poll_json(context)) {
                 None => return Poll::Ready(None),
                 Some(Ok(json)) => json,
-                Some(Err(status)) if self.is_stream && !self.is_inside_message => error_json(&status, true).into(),
+                Some(Err(status)) if self.is_stream && !self.is_inside_message => {
+                    Chunk::new(error_json(&status, true).into(), &self.account)
+                }
                 // The client must not take the first part for the whole.
                 Some(Err(_)) => return Poll::Ready(Some(Err(Interrupted))),
             },
         };
-        self.is_inside_message = !json.ends_with(b"\n");
-        if self.collection.is_some() {
-            self.unsent = split_newline(&mut json);
+        self.is_inside_message = !json.end_mut().ends_with(b"\n");
+        if self.collector.is_some() {
+            self.unsent = split_newline(json.end_mut()).map(|newline| Chunk::new(newline, &self.account));
         }
-        Poll::Ready(Some(Ok(Payload::new(json, &self.account))))
+        Poll::Ready(Some(Ok(json)))
     }
 }
 
@@ -492,6 +498,7 @@ mod tests {
         let (respond, replies) = Responder::for_part(&account);
         respond.fail(&EtcdError::Compacted.into());
         let descriptor = descriptors::method(GrpcMethod::Range.path()).expect("every method is described");
+        let first = Chunk::new("{".into(), &account);
         let reply = GatewayReply {
             replies: Some(replies),
             watches: WatchStreams::default(),
@@ -499,7 +506,7 @@ mod tests {
             json: Json::default(),
             converted: None,
             is_stream: false,
-            collection: None,
+            collector: None,
             is_inside_message: false,
             takes_lock: false,
             unsent: None,
@@ -507,7 +514,7 @@ mod tests {
             account,
             _permit: Arc::new(Semaphore::new(1)).try_acquire_owned().expect("there is one"),
         };
-        let ResponseBody::Stream(body) = reply.into_body("{".into()) else { panic!("the body is complete") };
+        let ResponseBody::Stream(body) = reply.into_body(first) else { panic!("the body is complete") };
         assert!(body.collect::<Vec<_>>().await.last().is_some_and(Result::is_err));
     }
 }

@@ -13,7 +13,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use kvorum_net::bursts::Body;
 
-use super::body::{Interrupted, RequestBody, ResponseBody};
+use super::body::{Chunk, Interrupted, RequestBody, ResponseBody};
 use super::context::HttpContext;
 use super::router::answer;
 use crate::front::transport::Payload;
@@ -59,7 +59,7 @@ async fn send(
             _ = poll_fn(|context| stream.poll_reset(context)) => return Ok(()),
         };
         let Some(frame) = frame else { break };
-        let Ok(mut data) = frame?.into_data() else { continue };
+        let Ok(mut data) = frame?.into_data().map(Chunk::into_payload) else { continue };
         let is_last = body.is_end_stream();
         while data.has_remaining() {
             stream.reserve_capacity(data.remaining());

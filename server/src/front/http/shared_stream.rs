@@ -15,7 +15,6 @@ use kvorum_net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use crate::front::transport::decline_offer;
 use crate::limits::{CLIENT_CHECK_INTERVAL, PROMPT_CLIENT_CHECK_INTERVAL};
 use crate::memory::Account;
 
@@ -115,7 +114,6 @@ impl AsyncWrite for SharedStream {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        decline_offer();
         Pin::new(&mut *self.stream.borrow_mut()).poll_write_vectored(context, slices)
     }
 

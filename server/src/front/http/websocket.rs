@@ -24,7 +24,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
-use super::body::ResponseBody;
+use super::body::{Chunk, ResponseBody};
 use super::chunks::Framing;
 use super::context::{HttpContext, gateway_method, gateway_route, refuse};
 use super::gateway;
@@ -125,7 +125,7 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
             data = output.next() => {
                 let Some(data) = data else { break };
                 // The client must not take the first part of a message for the whole.
-                let Ok(data) = data else { return };
+                let Ok(data) = data.map(Chunk::into_payload) else { return };
                 let bytes = data.bytes();
                 let lines = bytes.split_inclusive(|byte| *byte == b'\n');
                 for piece in lines.flat_map(|line| line.chunks(FRAME_BYTES_MIN)) {

@@ -77,11 +77,6 @@ impl Buf for Payload {
     }
 }
 
-/// Frees the payload that was read last, for a socket that claims none.
-pub fn decline_offer() {
-    OFFERED.take();
-}
-
 /// Returns `bytes` without copying them if they are part of the payload that h2 read last. `None` otherwise, or if
 /// there are too few.
 #[inline]

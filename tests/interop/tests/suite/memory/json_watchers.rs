@@ -1,5 +1,7 @@
 //! The JSON gateway collects each message of a watch before it sends it as one chunk.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kvorum_testkit::http::Chunks;
 use kvorum_testkit::process::Member;
 use serde_json::Value;
@@ -34,6 +36,27 @@ async fn a_fleet_gets_whole_messages_beside_watchers_that_never_read() {
     }
 
     readers.into_iter().for_each(|reader| reader.join().expect("it gets whole messages"));
+    peak.check();
+}
+
+/// A copy for each stalled watcher would use up the memory for calls. The puts and the reader would then wait until the
+/// member has closed those watchers.
+#[tokio::test]
+async fn stalled_watchers_of_the_same_keys_share_their_messages() {
+    let Some((member, peak)) = start() else { return };
+    let _stalled = Vec::from_iter((0..20).map(|_| watch(&member)));
+    // No part of the value is like another. Together, the puts are more than the sockets can buffer.
+    let value = Vec::from_iter((0..MEGABYTE as u32 / 4).flat_map(u32::to_le_bytes));
+    let encoded = STANDARD.encode(&value);
+    let mut reader = watch(&member);
+    for number in 0..8 {
+        member.client().put(&format!("large/{number}"), value.clone()).await;
+        let chunk = reader.find(|chunk| chunk != "\n").expect("the watch continues");
+        let message: Value = serde_json::from_str(&chunk).expect("a chunk is one message");
+        assert!(message["result"]["events"][0]["kv"]["value"] == encoded, "the value is intact");
+    }
+
+    assert!(!member.log().contains("closed a connection"), "calls have waited for stalled watchers");
     peak.check();
 }
 
