@@ -167,7 +167,7 @@ fn a_write_just_before_a_crash_outlasts_a_recovery_and_a_forgotten_force_flag() 
             write(&cluster.members[0], "recovered").await;
         }
         relaunch(&mut cluster.members[0], vec!["--force-new-cluster".to_owned()]);
-        write(&cluster.members[0], "forced").await;
+        read(&cluster.members[0], "recovered").await;
 
         cluster.network().heal();
         cluster.members[1..].iter_mut().for_each(|member| member.launch().expect("it starts"));
@@ -182,8 +182,12 @@ fn a_write_just_before_a_crash_outlasts_a_recovery_and_a_forgotten_force_flag() 
 fn the_other_side_of_a_split_raises_no_corrupt_alarm() {
     run(async {
         let cluster = recovered_in_isolation(&["--corrupt-check-time=200ms"]).await;
-        write(&cluster.members[0], "recovered").await;
         write(&cluster.members[1], "later").await;
+        // A peer has a hash only for revisions that it has reached.
+        let revision = async |index| cluster.client(index).status().await.header.expect("a header").revision;
+        while revision(0).await <= revision(1).await {
+            write(&cluster.members[0], "recovered").await;
+        }
         cluster.network().heal();
 
         let logs = || cluster.members[1].log() + &cluster.members[2].log();
