@@ -94,8 +94,11 @@ async fn disarm_orphaned(core: &Core) {
 
 /// Whether this member has enough room to disarm its alarm.
 fn has_space_and_memory(core: &Core, refused_bytes: u64) -> bool {
-    has_room(core.quota_use_bytes(), refused_bytes, core.config.store.quota_backend_bytes)
-        && has_room(core.budget.lasting_index_bytes(), 0, Some(core.budget.index_max()))
+    has_room(core.quota_use_bytes(), refused_bytes, core.config.store.quota_backend_bytes) && has_memory(core)
+}
+
+fn has_memory(core: &Core) -> bool {
+    has_room(core.budget.lasting_index_bytes(), 0, Some(core.budget.index_max()))
 }
 
 /// Whether there is enough space that the refused request would not raise the alarm again at once.
@@ -110,11 +113,13 @@ pub fn disarming_limit(limit_bytes: u64) -> u64 {
 
 /// The largest key prefixes, for `kvorumctl why`. Empty unless a quarter of the quota is used, the member warns that
 /// the quota may run out, or an alarm is active.
+///
+/// The shares are those of the database. They do not tell which keys fill the index, so a full index has none.
 pub async fn largest_prefixes(core: &Core) -> Vec<PrefixShare> {
     let is_low = (core.records.outlook.measured.lock().reserves.iter())
         .any(|one| one.kind() == reserve::Kind::Quota && reserves::severity(one).is_some());
     let is_large = core.config.store.quota_backend_bytes.is_some_and(|quota| core.backend.in_use_bytes() >= quota / 4);
-    if !is_low && !is_large && core.reader.alarms().is_empty() {
+    if !has_memory(core) || (!is_low && !is_large && core.reader.alarms().is_empty()) {
         return Vec::new();
     }
 

@@ -80,10 +80,12 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
         Some(index) => format!(": its keys take {} of memory, and may take {}", bytes(index.used), bytes(index.limit)),
         None => format!(": its data use {} of {}", bytes(activity.db_size_in_use), bytes(activity.db_size_quota)),
     });
+    // The prefixes with the largest values need not be those whose keys fill the index.
+    let prefixes = if index.is_some() { &[] } else { largest_prefixes(cluster, member) };
     let summary = format!(
         "The alarm NOSPACE is raised for {}{sizes}{}. Nothing can be written, only deleted.{}",
         cluster.name(id),
-        largest_clause(largest_prefixes(cluster, member)),
+        largest_clause(prefixes),
         if others.is_empty() { String::new() } else { format!(" This also concerns {}.", listed(&others)) }
     );
     let revision = cluster.answering().map(|member| member.activity.revision).max().unwrap_or_default();
@@ -96,7 +98,8 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
     } else {
         catalog::entry(Cause::NoSpace).remedy.to_owned()
     };
-    let remedy = format!("{remedy} `kvorumctl endpoint status` names the largest prefixes.");
+    let pointer = if prefixes.is_empty() { "" } else { " `kvorumctl endpoint status` names the largest prefixes." };
+    let remedy = format!("{remedy}{pointer}");
     let advice = match member.and_then(|member| smaller_quota(cluster, member)) {
         _ if index.is_some() => format!("{remedy} Or allow {} more memory.", cluster.name(id)),
         Some(smaller) => format!("Raise --quota-backend-bytes{smaller}. If that quota is intended: {remedy}"),

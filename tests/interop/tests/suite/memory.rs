@@ -158,6 +158,9 @@ async fn the_smallest_voter_stops_writes_until_it_gets_more_memory() {
     cluster.start_together().expect("the members start");
     let peak = Peak::of(&cluster.members[1]);
 
+    for number in 0..3 {
+        cluster.client(0).put(&format!("/large-values/{number}"), vec![b'x'; MEGABYTE]).await;
+    }
     fill(&cluster.client(0)).await;
     let why = || {
         let mut why = command::kvorumctl();
@@ -166,6 +169,13 @@ async fn the_smallest_voter_stops_writes_until_it_gets_more_memory() {
     };
     until_value("why names the memory", why, |said| said.contains("Or allow m-2 more memory")).await;
     peak.check();
+
+    // The large values take next to no memory of the index, so deleting them would not help.
+    let log = || cluster.members[1].log();
+    until_value("the member has looked for prefixes", log, |log| log.contains("largest-prefixes")).await;
+    for said in [why(), log(), cluster.client(1).status().await.errors.join("\n")] {
+        assert!(!said.contains("/large-values/"), "{said}");
+    }
 
     set_limit(&cluster.members[1], 2 * LIMIT_MIB);
     until_writable(&cluster.client(0)).await;
