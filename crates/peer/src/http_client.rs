@@ -140,7 +140,43 @@ pub fn io_error(error: hyper::Error) -> io::Error {
     };
     let cause = std::error::Error::source(&error);
     let kind = cause.and_then(|cause| cause.downcast_ref::<io::Error>()).map_or(kind, io::Error::kind);
-    let text = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
-    let converted = io::Error::new(kind, text);
+    let converted = io::Error::new(kind, describe(&error));
     if error.is_parse() { classified(FailureKind::Protocol, &converted) } else { converted }
+}
+
+/// The text of an error with its cause. A request that was never written wraps the error of its connection.
+fn describe(error: &hyper::Error) -> String {
+    let Some(cause) = std::error::Error::source(error) else { return error.to_string() };
+    cause.downcast_ref().map_or_else(|| format!("{error}: {cause}"), describe)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Context;
+
+    use http_body_util::Empty;
+    use tokio::io::{AsyncRead, ReadBuf};
+
+    use super::*;
+
+    const ALERT: &str = "received fatal alert: CertificateExpired";
+
+    /// In TLS 1.3, a client learns only at its first read that its certificate was rejected.
+    struct Rejecting;
+
+    impl AsyncRead for Rejecting {
+        fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Err(io::Error::other(ALERT)))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_names_an_error_that_came_before_it_was_written() {
+        let stream = TokioIo::new(tokio::io::join(Rejecting, tokio::io::sink()));
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.expect("it does no I/O");
+        let (response, _) = tokio::join!(sender.send_request(Request::new(Empty::<Bytes>::new())), connection);
+
+        let error = io_error(response.expect_err("the connection has failed")).to_string();
+        assert!(error.ends_with(ALERT), "{error}");
+    }
 }
