@@ -27,10 +27,12 @@ pub fn commit_applied(core: &Core, backend: &LmdbBackend) -> Result<FinishedComm
     // that it matches the index of this commit.
     let operations;
     let has_ended_backlog;
+    let finished_compaction;
     let (commit, members) = {
         let mut machine = core.machine();
         has_ended_backlog = core.backend.begin_commit();
         operations = machine.writer().pending_operations();
+        finished_compaction = machine.writer().finished_compaction();
         (machine.take_commit(), core.reader.members())
     };
     if has_ended_backlog {
@@ -56,6 +58,7 @@ pub fn commit_applied(core: &Core, backend: &LmdbBackend) -> Result<FinishedComm
         core.machine().writer().set_backend_size(sizes.in_use_bytes);
     }
     core.budget.record_store(core.reader.resident());
+    core.backend.record_measured_compaction(finished_compaction.unwrap_or(0).max(0));
     core.backend.record_commit();
     core.quota_alarm.room_measured.notify_waiters();
 

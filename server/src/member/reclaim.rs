@@ -172,8 +172,9 @@ async fn planned_revision(core: &Core, cost: u64) -> Option<i64> {
         estimate(core, EstimateInputs { compact_revision, revision: core.reader.revision(), grain_bytes }).await?;
 
     // The sizes still include what a compaction has yet to free, and the estimate does not.
+    let is_measured = core.backend.measured_compaction() >= compact_revision;
     let rooms = rooms(core, cost);
-    let is_settled = !core.backend.is_compacting() && core.reader.compact_revision() == compact_revision;
+    let is_settled = is_measured && core.reader.compact_revision() == compact_revision;
     reclaim_plan::target(&rooms, &reclaimable).filter(|_| is_settled)
 }
 
@@ -206,13 +207,20 @@ async fn compact_if(core: &Core, cost: u64, is_needed: impl Fn() -> bool) -> boo
     }
 
     let (oldest, newest) = (core.reader.compact_revision().max(0), core.reader.revision());
+    if core.backend.measured_compaction() < oldest {
+        core.backend.request_commit();
+        tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+        return true;
+    }
+
+    let in_use_bytes = core.backend.in_use_bytes();
+    let has_changed = || core.reader.compact_revision() > oldest || core.backend.in_use_bytes() != in_use_bytes;
     let mut revision = match core.config.store.auto_reclaim {
         _ if oldest == newest => return false,
         true => match planned_revision(core, cost).await {
             Some(revision) => revision,
-            // Another member's compaction has arrived meanwhile.
-            None if core.backend.is_compacting() || core.reader.compact_revision() > oldest => return finish().await,
-            None => return false,
+            // The plan compares an estimate with sizes, so its refusal holds only if the store has stood still.
+            None => return has_changed(),
         },
         // The operator has compacted to a large deletion. Only one more revision frees its keys.
         false if core.budget.lasting_index_bytes() < core.budget.index_max() / 10 * 9 => oldest + 1,

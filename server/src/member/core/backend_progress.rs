@@ -1,7 +1,7 @@
 //! How far the backend has caught up with applied entries: commits, snapshots, compactions, and the tasks that wait for
 //! them.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use kvorum_api::{EtcdError, LogIndex};
@@ -53,6 +53,7 @@ pub struct BackendProgress {
     has_received_database: AtomicBool,
     compactions_scheduled: AtomicU64,
     compactions_finished: AtomicU64,
+    measured_compaction: AtomicI64,
     /// Wakes the compaction thread.
     compaction_requested: Signal,
     /// Notifies tasks that wait for a compaction.
@@ -75,6 +76,16 @@ impl BackendProgress {
 
     pub fn in_use_bytes(&self) -> u64 {
         self.in_use_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The revision of the last compaction whose gain the recorded sizes include. A compaction is published before it
+    /// is scheduled, so [`Self::is_compacting`] does not tell whether they do.
+    pub fn measured_compaction(&self) -> i64 {
+        self.measured_compaction.load(Ordering::Acquire)
+    }
+
+    pub fn record_measured_compaction(&self, revision: i64) {
+        self.measured_compaction.store(revision, Ordering::Release);
     }
 
     pub fn record_size(&self, sizes: Sizes) {
