@@ -98,7 +98,8 @@ pub(super) struct Sample {
     is_last: bool,
     /// Like [`Silence::in_step_chance`], for this sample alone.
     in_step_chance: f64,
-    /// The next renewal must wait until this time, unless the sample is complete earlier. It leaves a third of the TTL.
+    /// Our next renewal would spoil the sample, so it waits until the sample is complete, or at most until this time.
+    /// The lease then still has at least a third of its TTL.
     pub renewal_due: Instant,
 }
 

@@ -99,7 +99,11 @@ impl Session {
             Ok(listed) => listed.keys,
             Err(error) if is_outage(&error) => return Err(error),
             Err(error) => {
-                tracing::warn!(%lease, %error, "cannot list the keys of a lease; its session takes over no locks");
+                tracing::warn!(
+                    %lease,
+                    %error,
+                    "cannot list the keys of the lease, so the session cannot regain locks of an earlier process"
+                );
                 Vec::new()
             }
         };

@@ -78,7 +78,7 @@ async fn try_to_disarm(core: &Core) -> Result<(), EtcdError> {
         if alarm == AlarmType::Corrupt as i32 && core.reader.members().removed.contains(&MemberId(member_id)) {
             let alarm = Some(AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm });
             core.propose(InternalRaftRequest { alarm, ..InternalRaftRequest::default() }).await?;
-            tracing::info!(from = to_hex(member_id), "disarmed the CORRUPT alarm of a member that was given up");
+            tracing::info!(from = to_hex(member_id), "disarmed the CORRUPT alarm of a removed member");
         }
     }
     Ok(())

@@ -188,7 +188,9 @@ async fn estimate(core: &Core, inputs: EstimateInputs) -> Option<Arc<Reclaimable
     let reader = core.reader.clone();
     // The thread fails only during shutdown.
     let result = tokio::task::spawn_blocking(move || reader.reclaimable(inputs.grain_bytes)).await.ok()?;
-    let warn = |error: &_| tracing::warn!(%error, "failed to find out what a compaction would free");
+    let warn = |error: &_| {
+        tracing::warn!(%error, "failed to read the history, so --auto-reclaim cannot compact it. Run `kvorumctl why`");
+    };
     let reclaimable = Arc::new(result.inspect_err(warn).unwrap_or_default());
     *latest.lock() = Some((inputs, reclaimable.clone()));
     Some(reclaimable)

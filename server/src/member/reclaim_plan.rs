@@ -9,7 +9,7 @@ use kvorum_store::{Freed, Reclaimable};
 /// History is dropped ahead of need when it is this many times larger than the free room.
 const HISTORY_PER_FREE_MAX: i128 = 3;
 
-/// Unless writes wait for it, a compaction must free one part in this many of the limit.
+/// A compaction must free at least the limit divided by this number (0.5 %), unless writes are waiting for room.
 const WORTHWHILE_PARTS: i128 = 200;
 
 /// One limit of one member, and how much of it is used.
