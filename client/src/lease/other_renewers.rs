@@ -16,6 +16,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -31,6 +32,13 @@ const SAMPLE_MIN: Duration = Duration::from_secs(1);
 /// The lengths of short samples vary by at least the TTL divided by this number, even if they then delay renewals.
 const SPREAD_DIVISOR: u32 = 10;
 
+/// On a slow link, those lengths vary by this many round trips, as far as the TTL allows.
+const SPREAD_ROUND_TRIPS: u32 = 4;
+
+/// A sample is useless if it misses renewals during more than this share of that variation. At this share, ruling out
+/// a process that is in step takes about a hundred samples. Only a TTL of two seconds leaves so little room.
+const UNSEEN_SHARE_MAX: f64 = 2.0 / 3.0;
+
 /// The last sample outlasts half a TTL by this much. Go's client looks for due renewals only twice a second, so it
 /// renews a lease of two or three seconds after half of its TTL.
 const LAST_SAMPLE_EXCESS: Duration = Duration::from_millis(250);
@@ -38,9 +46,9 @@ const LAST_SAMPLE_EXCESS: Duration = Duration::from_millis(250);
 /// Short samples go on until [`Silence::in_step_chance`] is at most this.
 const IN_STEP_CHANCE_MAX: f64 = 1e-5;
 
-/// A sample needs a round trip of at most the TTL divided by this number. On a slower link it would miss too much, and
-/// a delayed renewal would put the lease at risk.
-const ROUND_TRIP_DIVISOR: u32 = 20;
+/// A sample needs a round trip of at most the TTL divided by this number. On a slower link, no sample could last half
+/// a TTL and leave the next renewal a third of it.
+const ROUND_TRIP_DIVISOR: u32 = 7;
 
 /// The TTL divided by this number allows for late timers and slow reads.
 const TOLERANCE_DIVISOR: u32 = 100;
@@ -103,10 +111,8 @@ pub(super) struct Sample {
     pub renewal_due: Instant,
 }
 
-/// What one read of the remaining time shows.
-#[derive(PartialEq, Eq)]
-enum Reading {
-    Silent,
+/// Why a read of the remaining time shows no silence.
+enum NotSilent {
     Renewed,
     /// The read has failed, or comes from another leader than the renewal.
     Void,
@@ -155,8 +161,17 @@ impl OtherRenewers {
         let start = Instant::now();
         let ttl = Duration::from_secs(renewal.response.ttl.unsigned_abs());
         let round_trip = (start + ttl).saturating_duration_since(renewal.until);
+
+        // The last read must reach the server before the next renewal does.
+        let tolerance = ttl / TOLERANCE_DIVISOR;
+        let renewal_due_max = renewal.until - ttl / 3;
+        let length_max = (renewal_due_max - tolerance).saturating_duration_since(start);
+
+        let unseen = round_trip + ttl / CLOCK_ERROR_DIVISOR;
+        let spread_wanted = (ttl / 3).saturating_sub(SAMPLE_MIN).max(ttl / SPREAD_DIVISOR);
+        let spread = spread_wanted.max(SPREAD_ROUND_TRIPS * unseen).min(length_max.saturating_sub(SAMPLE_MIN));
         let silence = self.findings.borrow().silence;
-        if ttl <= SAMPLE_MIN || round_trip > ttl / ROUND_TRIP_DIVISOR {
+        if round_trip > ttl / ROUND_TRIP_DIVISOR || unseen >= spread.mul_f64(UNSEEN_SHARE_MAX) {
             // The silence has a gap. But the earlier samples still speak against a process that is in step with us.
             let silence = Silence { time: Duration::ZERO, ..silence };
             self.findings.send_replace(Findings { silence, absent_until: None });
@@ -164,17 +179,12 @@ impl OtherRenewers {
         }
 
         let is_last = silence.time >= ttl + ttl / 2 && silence.in_step_chance <= IN_STEP_CHANCE_MAX;
-        let spread = (ttl / 3).saturating_sub(SAMPLE_MIN).max(ttl / SPREAD_DIVISOR);
         let length = if is_last { ttl / 2 + LAST_SAMPLE_EXCESS } else { SAMPLE_MIN + jittered_by(spread / 2, 1.0) };
 
         // Two random lengths differ by less than the share `x` of their spread with the chance 1 - (1 - x)².
-        let unseen_share = (round_trip + ttl / CLOCK_ERROR_DIVISOR).div_duration_f64(spread);
-        let in_step_chance = 1.0 - (1.0 - unseen_share).powi(2);
+        let in_step_chance = 1.0 - (1.0 - unseen.div_duration_f64(spread)).powi(2);
 
-        // The last read must reach the server before the next renewal does.
-        let tolerance = ttl / TOLERANCE_DIVISOR;
-        let renewal_due_max = renewal.until - ttl / 3;
-        let end = (start + length).min(renewal_due_max - tolerance);
+        let end = start + length.min(length_max);
         let renewal_due = (end + 2 * (round_trip + tolerance)).min(renewal_due_max);
         let (id, raft_term) = (LeaseId(renewal.response.id), renewal.response.header().raft_term);
         Some(Sample { id, ttl, raft_term, start, end, is_last, in_step_chance, renewal_due })
@@ -183,18 +193,18 @@ impl OtherRenewers {
     /// Lets a sample pass, and records whether anybody else has renewed the lease.
     pub(super) async fn take_sample(self, lease: Lease, sample: Sample) {
         match sample.take(&lease).await {
-            Reading::Silent if sample.is_last => {
+            Ok(()) if sample.is_last => {
                 let absent_until = Some(Instant::now() + sample.ttl / 3);
                 self.findings.send_replace(Findings { silence: Silence::default(), absent_until });
             }
-            Reading::Silent => {
+            Ok(()) => {
                 let mut silence = self.findings.borrow().silence;
                 silence.time += sample.end - sample.start;
                 silence.in_step_chance *= sample.in_step_chance;
                 self.set_silence(silence);
             }
-            Reading::Renewed => drop(self.findings.send_replace(Findings::default())),
-            Reading::Void => self.set_silence(Silence::default()),
+            Err(NotSilent::Renewed) => drop(self.findings.send_replace(Findings::default())),
+            Err(NotSilent::Void) => self.set_silence(Silence::default()),
         }
     }
 
@@ -213,28 +223,25 @@ async fn next_verdict(findings: &mut watch::Receiver<Findings>) -> Verdict {
 
 impl Sample {
     /// Reads twice, because of the server's rounding. For a sample of 2.7 s, the read after 2 s shows a renewal up to
-    /// then, and the read at the end shows a later one.
-    async fn take(&self, lease: &Lease) -> Reading {
+    /// then, and the read at the end shows a later one. On a slow link, the two reads overlap.
+    async fn take(&self, lease: &Lease) -> Result<(), NotSilent> {
         let whole_seconds = Duration::from_secs((self.end - self.start).as_secs());
         let clock_error = (whole_seconds / CLOCK_ERROR_DIVISOR).min(self.end - self.start - whole_seconds);
-        sleep_until(self.start + whole_seconds + clock_error).await;
-        let first = self.read(lease, whole_seconds).await;
-        if first != Reading::Silent || Instant::now() >= self.end {
-            return first;
-        }
-
-        sleep_until(self.end).await;
-        self.read(lease, whole_seconds).await
+        let first = self.read_at(self.start + whole_seconds + clock_error, lease, whole_seconds);
+        let second = self.read_at(self.end, lease, whole_seconds);
+        try_join(first, second).await.map(drop)
     }
 
-    /// Reads whether the lease has had no renewal for the time `silence`.
-    async fn read(&self, lease: &Lease, silence: Duration) -> Reading {
-        let Ok(read) = lease.time_to_live(self.id).await else { return Reading::Void };
+    /// Reads at the time `at` whether the lease has had no renewal for the time `silence`.
+    async fn read_at(&self, at: Instant, lease: &Lease, silence: Duration) -> Result<(), NotSilent> {
+        sleep_until(at).await;
+        let Ok(read) = lease.time_to_live(self.id).await else { return Err(NotSilent::Void) };
+
         // A deposed leader misses renewals, and a new leader may count from a checkpoint.
         match u64::try_from(read.ttl).ok().filter(|_| read.header().raft_term == self.raft_term) {
-            Some(remaining) if Duration::from_secs(remaining) + silence < self.ttl => Reading::Silent,
-            Some(_) => Reading::Renewed,
-            None => Reading::Void,
+            Some(remaining) if Duration::from_secs(remaining) + silence < self.ttl => Ok(()),
+            Some(_) => Err(NotSilent::Renewed),
+            None => Err(NotSilent::Void),
         }
     }
 }

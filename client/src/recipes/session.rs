@@ -82,9 +82,9 @@ impl Session {
     ///
     /// The keep-alives and sessions of one client share their renewals, so only another client counts as somebody else.
     /// So does etcd's gRPC proxy, which renews leases on its own. Other renewers cannot be ruled out, and nothing is
-    /// taken over, if the granted TTL is one second, or if a renewal takes more than a twentieth of the TTL. On links
-    /// near that limit, a take-over takes longer. To rule others out, the session delays renewals until at most two
-    /// thirds of the TTL have passed.
+    /// taken over, if the granted TTL is one second, or if a renewal takes more than a seventh of the TTL (120 ms
+    /// for a TTL of two seconds). On links near that limit, a take-over takes minutes. To rule others out, the session
+    /// delays renewals until at most two thirds of the TTL have passed.
     ///
     /// One key is different: the one that is named after the lease, as in Go's `concurrency` and in the Lock and
     /// Election services. As in Go, a [`Mutex`](super::mutex::Mutex) or an

@@ -56,6 +56,7 @@ pub(super) struct ClusterState {
     pub(super) is_etcd_proxy: bool,
     /// How watches of [`streams::REFUSED_KEY`] are told that their token is invalid.
     pub(super) refusal: streams::RefusalTiming,
+    /// How long the response to a renewal, or to a read of a lease's remaining time, is on its way.
     pub(super) renewal_time: Duration,
     /// Like a deposed leader that has not seen the latest renewals: the remaining time that it reports, and its term.
     pub(super) stale_time_to_live: Option<(i64, u64)>,
@@ -303,6 +304,10 @@ impl Cluster {
         self.reach_leader().await;
         self.apply_for(link, head.path).await;
         let answer = self.change(|state| state.execute(head.path, message));
+        if head.path == method::LEASE_TIME_TO_LIVE.path {
+            let renewal_time = self.state().renewal_time;
+            sleep(renewal_time).await;
+        }
         self.delay(link).await;
         answer.map(Bytes::from)
     }

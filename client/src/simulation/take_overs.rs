@@ -27,12 +27,17 @@ fn take_over_time_max(crash: &Crash, ttl: Duration) -> Duration {
     (3 * ttl).max(if is_near { 12 * SECOND } else { 60 * SECOND })
 }
 
-/// A crash whose renewals take any time that samples accept.
+/// A crash whose renewals take up to a small share of the TTL.
 fn distant_crash(ttl: Duration) -> Crash {
     let crash = Crash::with_ttl(ttl);
     let renewal_time_max = (ttl / 25).min(SECOND / 3);
     crash.cluster.state().renewal_time = renewal_time_max * below(5) as u32 / 4;
     crash
+}
+
+/// Go's client renews at the first of its half-second ticks after a third of the TTL.
+fn go_period(ttl: Duration) -> Duration {
+    SECOND / 2 * (ttl.as_millis() as u32 / 1_500 + 1) + Duration::from_millis(2)
 }
 
 /// Renews as another process, until `call` has waited for `time`.
@@ -69,6 +74,49 @@ fn a_restarted_program_gets_its_lock_with_a_new_token_at_any_ttl() {
     });
 }
 
+/// TTLs in seconds, and round trips in milliseconds near the longest that samples accept.
+const FAR_LINKS: [(u64, u64); 6] = [(2, 110), (3, 300), (4, 550), (5, 300), (5, 690), (10, 1_400)];
+
+/// Far links need up to a hundred samples.
+const FAR_TAKE_OVER_TIME_MAX: Duration = Duration::from_secs(280);
+
+fn far_crashes() -> impl Iterator<Item = (Crash, Duration)> {
+    FAR_LINKS.into_iter().map(|(ttl_seconds, round_trip_milliseconds)| {
+        let ttl = Duration::from_secs(ttl_seconds);
+        let crash = Crash::with_ttl(ttl);
+        crash.cluster.state().renewal_time = Duration::from_millis(round_trip_milliseconds);
+        crash.leave("name/");
+        (crash, ttl)
+    })
+}
+
+#[test]
+fn a_far_program_gets_its_lock_once_the_holder_has_died() {
+    for_each_seed(async || {
+        for (crash, ttl) in far_crashes() {
+            let session = crash.restart().await;
+            let mut pass = pin!(Recipe::Lock.pass(&session));
+            assert_waits_beside_renewer(&crash, go_period(ttl), FAR_TAKE_OVER_TIME_MAX, &mut pass).await;
+
+            timeout(FAR_TAKE_OVER_TIME_MAX, pass).await.unwrap_or_else(|_| panic!("it waits at {ttl:?}")).unwrap();
+            assert!(!session.is_lost());
+        }
+    });
+}
+
+#[test]
+fn two_far_processes_that_both_take_samples_notice_each_other() {
+    for_each_seed(async || {
+        for (crash, ttl) in far_crashes() {
+            let (one, two) = tokio::join!(biased; crash.restart(), crash.restart());
+            let passes = async { tokio::join!(biased; Recipe::Lock.pass(&one), Recipe::Lock.pass(&two)) };
+            let mut passes = pin!(passes);
+            assert!(timeout(FAR_TAKE_OVER_TIME_MAX, &mut passes).await.is_err(), "{ttl:?}");
+            assert_eq!((crash.keys(), one.is_lost(), two.is_lost()), (3, false, false));
+        }
+    });
+}
+
 #[test]
 fn a_running_process_keeps_its_lock_until_it_dies() {
     for_each_seed(async || {
@@ -78,9 +126,7 @@ fn a_running_process_keeps_its_lock_until_it_dies() {
             let session = crash.restart().await;
             let mut pass = pin!(recipe.pass(&session));
 
-            // The periods of this library and of Go's client.
-            let go_period = SECOND / 2 * (ttl.as_millis() as u32 / 1_500 + 1) + Duration::from_millis(2);
-            for period in [ttl / 3, go_period] {
+            for period in [ttl / 3, go_period(ttl)] {
                 assert_waits_beside_renewer(&crash, period, take_over_time_max(&crash, ttl) + ttl, &mut pass).await;
             }
             assert_eq!(crash.keys(), 2);
