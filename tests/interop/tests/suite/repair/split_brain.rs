@@ -122,6 +122,9 @@ async fn recovered_in_isolation(flags: &[&str]) -> Cluster {
     // The questions of a census name no sender, so only connections between the other two members stay open.
     cluster.network().set_where(Flow::Cut, |pipe| [pipe.from, pipe.to].iter().any(|end| end.is_none_or(|at| at == 0)));
     recover(&cluster.members[0], "y\n").check(0, &[]);
+
+    // The command returns while the member still restarts, and closes the connections of clients.
+    read(&cluster.members[0], "account").await;
     cluster
 }
 
@@ -191,7 +194,12 @@ fn the_other_side_of_a_split_raises_no_corrupt_alarm() {
         cluster.network().heal();
 
         let logs = || cluster.members[1].log() + &cluster.members[2].log();
-        until_value("hashes are compared", || logs().matches("it has left this cluster").count(), |n| *n > 2).await;
+        until_value("hashes are compared", || logs().contains("it has left this cluster"), |is| *is).await;
+
+        // The log omits repeats of that warning, but not the end of each check.
+        let checks = || logs().matches("finished peer corruption check").count();
+        let before = checks();
+        until_value("three more checks end", checks, |count| *count >= before + 3).await;
         assert_whole(&cluster.members[1..]).await;
     });
 }
