@@ -1,6 +1,9 @@
 //! The way back without a command: after `downgrade enable`, a member of Kvorum that is stopped leaves its data
 //! directory to etcd 3.6, and takes it over again when it is started on it.
 //!
+//! The clients run on a second thread, because `Member::stop` blocks the test's own. etcd does not finish its shutdown
+//! while a connection has sent no byte.
+//!
 //! `KVORUM_TEST_ETCD` and `KVORUM_TEST_ETCD_36` select the etcd versions.
 
 use std::path::Path;
@@ -77,7 +80,7 @@ async fn wait_for_version(member: &Member, version: &str) {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn one_directory_there_and_back() {
     let Some([kvorum, etcd_36]) = programs() else { return };
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
@@ -131,7 +134,7 @@ async fn one_directory_there_and_back() {
 }
 
 /// Members of a cluster, one of them a learner, are replaced one after another while the others serve.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_cluster_goes_back_member_by_member() {
     let Some([kvorum, etcd_36]) = programs() else { return };
     let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false", QUICK_ELECTIONS]).await;
@@ -168,7 +171,7 @@ async fn a_cluster_goes_back_member_by_member() {
 }
 
 /// Halfway through a migration from etcd 3.6, the cluster version is still 3.6, so there is nothing to downgrade.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_migration_from_etcd_36_is_abandoned_by_an_export() {
     let Some([kvorum, etcd_36]) = programs() else { return };
     let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=10", QUICK_ELECTIONS];
@@ -213,7 +216,7 @@ fn go_back_by_export(member: &mut Member, etcd: &Path) {
 }
 
 /// A member that survived alone founds a new cluster from its data, and goes back to etcd with the same flags.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_forced_new_cluster_goes_back() {
     let Some([kvorum, etcd_36]) = programs() else { return };
     let mut cluster = Cluster::bootstrap(&[&kvorum; 3], &["--strict-reconfig-check=false"]).await;
