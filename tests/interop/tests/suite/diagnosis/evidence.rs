@@ -40,6 +40,8 @@ async fn health_probes_are_no_failures_and_the_user_who_took_a_permission_is_nam
 async fn a_cloned_member_is_named() {
     let mut cluster = process::Cluster::bootstrap(&[&Program::new("m", &tools::kvorum()); 5], &[]).await;
     cluster.move_leader(1).await;
+    // The copy must have the new leader's first entry, which the original would otherwise confirm after its restart.
+    cluster.agree().await;
     cluster.members[2].stop();
     let mut clone = Member::prepare(&tools::kvorum(), &[]);
     let mut copy = std::process::Command::new("cp");
