@@ -5,9 +5,9 @@
 //! version. The server itself is in:
 //!
 //! - `start`: recovery from the data directory, ports, shutdown.
-//! - `member`: the member behind its locks, its background threads, and its connection to the other members.
-//! - `memory`: the budget for which calls wait.
-//! - `front`: connection threads, the gRPC services on them, and the plain HTTP pages.
+//! - the crate `kvorum-member`: the member behind its locks, its background threads, its memory budget, and its
+//!   connection to the other members.
+//! - the crate `kvorum-front`: connection threads, the gRPC services on them, and the plain HTTP pages.
 //!
 //! Nothing here decides what the cluster stores: `store` does. Input from outside must never cause a panic here.
 //!
@@ -23,7 +23,7 @@
 //! | `raft` | raft's clock, deadlines, lease expiry; notes when the process was paused | raft's lock |
 //! | `log` | writes the log; applies fast entries | the disk |
 //! | `apply` | applies slow entries | the machine's lock |
-//! | `backend` | LMDB commits when `member/core/commit_schedule.rs` says so, snapshot files, purging, the audit file | the disk |
+//! | `backend` | LMDB commits when `crates/member/src/core/commit_schedule.rs` says so, snapshot files, purging, the audit file | the disk |
 //! | `peers` | all traffic with other members; applies fast entries | raft's lock, LMDB reads of an entry |
 //! | `archive` | with `--archive`: writes it as the leader, reads its end as a follower; further ones make the calls to a folder, and ask for its data at a first start. Nothing waits for it but a stop, for at most 12 s | the store, LMDB reads |
 //! | `log-output` | one for each output of the log; a program calls `log::flush` before it exits | the reader of the log |
@@ -32,8 +32,8 @@
 //! | `memory` | compares the budget with the memory of the process, the more often the less is free; drops cached values, and asks for compactions | the index's lock |
 //! | `outlook-files` | measures disks, memory and certificates; writes `member/incidents`. A stop does not wait for a measurement | the disk |
 //! | `history` | writes `member/history` when it has changed, five times a second. A start takes its commit index from there if the log has an older one | raft's lock, the disk |
-//! | `own-files` | twice a second, checks that log and database still have their paths, and pauses the member if not (`member/lost_files.rs`); looks for a request of `kvorumutl recover` | the log's lock, the disk |
-//! | `scrub` | twice a second, asks the backend whether it has met damage, and withdraws the member if so; scrubs the database (`member/damage.rs`) | the disk, a running commit |
+//! | `own-files` | twice a second, checks that log and database still have their paths, and pauses the member if not (`crates/member/src/recovery/lost_files.rs`); looks for a request of `kvorumutl recover` | the log's lock, the disk |
+//! | `scrub` | twice a second, asks the backend whether it has met damage, and withdraws the member if so; scrubs the database (`crates/member/src/integrity/damage.rs`) | the disk, a running commit |
 //! | `index` | build the index of a large store at a start and after a transfer; one for each further core, at most 7 | – |
 //! | `values` | loads the current values into memory after a start and after a transfer | LMDB reads |
 //! | `housekeeping` | publishes the member; its part in a repair; as the leader, cluster version and comparisons of data | – |
@@ -42,27 +42,14 @@
 #![deny(missing_docs)]
 #![allow(rustdoc::private_intra_doc_links, reason = "hidden modules are documented for people who change them")]
 
-#[doc(hidden)]
-pub mod allocator;
 #[allow(missing_docs, reason = "fuzz targets use some of it")]
 mod archive_settings;
 pub mod config;
 #[doc(hidden)]
 pub mod descriptor_shares;
 pub mod embed;
-mod front;
 #[doc(hidden)]
 pub mod fuzz_entry;
-#[doc(hidden)]
-pub mod huge_pages;
-mod index_workers;
-#[allow(missing_docs, reason = "tests use some of it")]
-mod limits;
-#[doc(hidden)]
-pub mod member;
-mod memory;
-#[doc(hidden)]
-pub mod service_manager;
 pub mod start;
 mod trial_start;
 
@@ -70,6 +57,11 @@ mod trial_start;
 pub use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
 #[doc(inline)]
 pub use kvorum_base::KVORUM_VERSION;
+#[doc(hidden)]
+pub use kvorum_member::{
+    self as member,
+    process::{allocator, huge_pages, service_manager},
+};
 
 /// The limit of open files, which bounds the connections of a member.
 pub mod descriptors {

@@ -10,11 +10,11 @@
 //! 5. Apply the committed entries of the log, and connect to the other members. The only voter of a cluster elects
 //!    itself, and publishes its name and client URLs through the log.
 //! 6. Start the member's threads (`running`).
-//! 7. Wait until the member has caught up with the cluster (`member::housekeeping`). If the member list already has
+//! 7. Wait until the member has caught up with the cluster (`kvorum_member::housekeeping`). If the member list already has
 //!    its name and client URLs, as after most restarts, a linearizable read shows that. Otherwise the member publishes
 //!    them through the log, and waits until that entry is applied.
 //! 8. Serve clients, once a second verdict has found that no other member contradicts this member's data
-//!    (`member::misplaced_data`). If the second verdict finds that the data are wrong, the member stops.
+//!    (`kvorum_member::recovery::misplaced_data`). If the second verdict finds that the data are wrong, the member stops.
 //!
 //! The verdict exists because files and flags can mislead. With kubeadm, the flags of the first member keep saying
 //! "found a cluster of one" after two more members have joined. If that member loses its disk, its next start looks
@@ -67,28 +67,6 @@ use parking_lot::Mutex;
 pub use crate::descriptor_shares as descriptors;
 
 use crate::archive_settings;
-use crate::front::resources::Resources;
-use crate::front::services::shared_answers::SharedAnswers;
-use crate::member::archive_tap::ArchiveTap;
-use crate::member::background::BackendThread;
-use crate::member::commits::run_until_applied;
-use crate::member::core::outages::{ClientTreatment, Outage};
-use crate::member::core::{Core, CoreConfig, CoreParts, ReplicaParts, Waiter};
-use crate::member::corruption::{self, CoreView};
-use crate::member::database_copies::Databases;
-use crate::member::defragmentation::Defragmentation;
-use crate::member::history::HistoryKeeper;
-use crate::member::housekeeping::Housekeeping;
-use crate::member::leases::RenewalForwarder;
-use crate::member::misplaced_data::MisplacedDataCheck;
-use crate::member::outgoing::Peers;
-use crate::member::peer_bridge::PeerBridge;
-use crate::member::repair::RepairFiles;
-use crate::member::replay_check;
-use crate::member::required_auth::RequiredAuth;
-use crate::member::snapshot_transfer::Snapshots;
-use crate::member::values;
-use crate::memory::Budget;
 use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
 use crate::start::inquiry::Network;
 use crate::start::ports::Ports;
@@ -99,6 +77,28 @@ use kvorum_auth::Authenticator;
 use kvorum_base::urls::Url;
 use kvorum_cluster::lost_majority::Census;
 use kvorum_config::{Config, Misconfiguration};
+use kvorum_front::resources::Resources;
+use kvorum_front::services::shared_answers::SharedAnswers;
+use kvorum_member::core::archive_tap::ArchiveTap;
+use kvorum_member::core::outages::{ClientTreatment, Outage};
+use kvorum_member::core::outgoing::Peers;
+use kvorum_member::core::{Core, CoreConfig, CoreParts, ReplicaParts, Waiter};
+use kvorum_member::forwarding::leases::RenewalForwarder;
+use kvorum_member::housekeeping::Housekeeping;
+use kvorum_member::housekeeping::required_auth::RequiredAuth;
+use kvorum_member::integrity::corruption::{self, CoreView};
+use kvorum_member::integrity::repair::RepairFiles;
+use kvorum_member::integrity::replay_check;
+use kvorum_member::memory::Budget;
+use kvorum_member::recovery::misplaced_data::MisplacedDataCheck;
+use kvorum_member::replication::peer_bridge::PeerBridge;
+use kvorum_member::replication::snapshot_transfer::Snapshots;
+use kvorum_member::space::defragmentation::Defragmentation;
+use kvorum_member::storage::background::BackendThread;
+use kvorum_member::storage::commits::run_until_applied;
+use kvorum_member::storage::database_copies::Databases;
+use kvorum_member::storage::history::HistoryKeeper;
+use kvorum_member::storage::values;
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use kvorum_peer::{Dialer, PeerAnswers, PeerConfig, PeerEvents, PeerTransport};

@@ -2,10 +2,11 @@
 //! an earlier release ignores would stop the start.
 
 use kvorum_config::{Config, is_secure};
+use kvorum_member::housekeeping::required_auth::RequiredAuth;
 use kvorum_net::tls::{Checks, IncomingTls};
 
-use crate::member::required_auth::RequiredAuth;
-use crate::{archive_settings, descriptor_shares};
+use crate::archive_settings;
+use crate::descriptor_shares;
 
 /// Returns the reason why the start would be refused. Changes nothing.
 pub fn check(config: &Config) -> Result<(), String> {

@@ -175,6 +175,8 @@ fn a_metric_that_only_tests_or_comments_write_is_found() {
         ("crates/telemetry/src/lib.rs", "mod metrics;\n"),
         ("crates/telemetry/src/metrics.rs", &format!("\nmetrics! {{\n{}}}\n", for_each_metric("mN: Counter;\n"))),
         ("server/src/lib.rs", &format!("#[cfg(test)]\nmod tests;\n{}", for_each_metric("all.mN.increment();\n"))),
+        ("crates/front/src/lib.rs", ""),
+        ("crates/member/src/lib.rs", ""),
         ("server/src/tests.rs", "mod more;\n"),
         ("server/src/tests/more.rs", "all.m7.increment();\n"),
     ]);

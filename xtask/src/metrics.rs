@@ -12,7 +12,7 @@ const DECLARATIONS: &str = "crates/telemetry/src/metrics.rs";
 pub fn check(root: &Path) -> Result<(), String> {
     let text = fs::read_to_string(root.join(DECLARATIONS)).map_err(|error| format!("{DECLARATIONS}: {error}"))?;
     let mut code = String::new();
-    for folder in ["server/src", "crates/telemetry/src"] {
+    for folder in ["server/src", "crates/front/src", "crates/member/src", "crates/telemetry/src"] {
         // Spaces are left out, because a call may continue on the next line.
         code.extend(sources::read(&root.join(folder))?.values().flat_map(|module| module.split_whitespace()));
     }

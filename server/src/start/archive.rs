@@ -4,9 +4,9 @@
 use kvorum_archive::OriginMark;
 use kvorum_archive::location::{Access, Location};
 use kvorum_config::Config;
+use kvorum_member::archive::archived_data::ArchiveLookup;
+use kvorum_member::core::Core;
 
-use crate::member::archived_data::ArchiveLookup;
-use crate::member::core::Core;
 use crate::start::StartError;
 
 /// Begins to ask the archive, in the background, whether it holds data. `None` without `--archive`.

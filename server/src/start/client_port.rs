@@ -3,20 +3,20 @@
 use std::sync::Arc;
 
 use kvorum_base::urls::{Scheme, Url};
+use kvorum_config::Config;
 use kvorum_disk::{Marker, MemberFiles};
+use kvorum_front::transport::{Access, ConnectionConfig};
+use kvorum_front::worker_thread::WorkerOptions;
+use kvorum_member::core::Core;
+use kvorum_member::core::outages::Outage;
+use kvorum_member::limits::GRPC_OVERHEAD_BYTES;
 use kvorum_net::pings::KeepaliveConfig;
 use kvorum_watch::{FRAGMENT_OVERHEAD_BYTES, WatchConfig, WatchLimits};
 use tokio::sync::Semaphore;
 use tracing::info;
 
-use crate::front::transport::{Access, ConnectionConfig};
-use crate::front::worker_thread::WorkerOptions;
-use crate::limits::GRPC_OVERHEAD_BYTES;
-use crate::member::core::Core;
-use crate::member::core::outages::Outage;
 use crate::start::descriptors;
 use crate::start::ports::PortUrls;
-use kvorum_config::Config;
 
 /// Client ports that are bound, but whose clients are not served until `start_serving` is called.
 pub struct PendingClientPort {

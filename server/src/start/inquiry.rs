@@ -9,6 +9,7 @@ use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapError, BootstrapPlan, InitialCluster};
 use kvorum_cluster::verdict::Archived;
 use kvorum_config::{ClusterState, Config};
+use kvorum_member::archive::archived_data::ArchiveLookup;
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use kvorum_peer::questions::{self, HttpPeers};
@@ -17,7 +18,6 @@ use kvorum_peer::{Dialer, StartupPort, survey};
 use kvorum_start::actions::{Delivery, Heard, Letter, Questions};
 use tokio::time::Instant;
 
-use crate::member::archived_data::ArchiveLookup;
 use crate::start::blocking::wait_for;
 use crate::start::progress::WaitReason;
 use crate::start::srv_records::find_members;

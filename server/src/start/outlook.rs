@@ -6,19 +6,18 @@ use std::time::Instant;
 
 use kvorum_config::{Config, memory};
 use kvorum_disk::LmdbBackend;
+use kvorum_front::worker_thread::WorkerOptions;
+use kvorum_member::core::Core;
+use kvorum_member::monitors::outlook::{DATA_DISK, Files, Limits, Observer, Seen};
+use kvorum_member::replication::peer_bridge::PeerBridge;
 use kvorum_telemetry::log::LogOutput;
 use kvorum_telemetry::outlook::Measured;
 use kvorum_telemetry::outlook::certificates::SecurePorts;
 use kvorum_telemetry::outlook::journal::Journal;
 use kvorum_telemetry::outlook::reserves::LOG_FILES;
 use kvorum_telemetry::outlook::system::{Place, System};
-use parking_lot::Mutex;
-
-use crate::front::worker_thread::WorkerOptions;
-use crate::member::core::Core;
-use crate::member::outlook::{DATA_DISK, Files, Limits, Observer, Seen};
-use crate::member::peer_bridge::PeerBridge;
 use kvorum_telemetry::unix_now;
+use parking_lot::Mutex;
 
 /// Builds the outlook's observer, and makes the first measurement. Also reads the incidents of earlier runs, and
 /// records that this run has begun.

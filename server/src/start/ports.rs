@@ -3,18 +3,18 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tracing::info;
-
-use crate::front::accepting::{Listeners, OpenPort};
-use crate::front::connection::PROTOCOLS;
-use crate::front::transport::{Port, PortContent};
-use crate::start::StartError;
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_config::Config;
+use kvorum_front::accepting::{Listeners, OpenPort};
+use kvorum_front::connection::PROTOCOLS;
+use kvorum_front::transport::{Port, PortContent};
 use kvorum_net::listener::{BindOptions, Listener, bind_tcp, listen_address};
 use kvorum_net::tls::{Checks, IncomingTls, TlsOptions, self_signed};
 use kvorum_peer::Dialer;
 use kvorum_telemetry::outlook::certificates::SecurePorts;
+use tracing::info;
+
+use crate::start::StartError;
 
 /// The TLS checks of the peer port: a member's certificate must be valid for the address it connects from, and members
 /// use HTTP/1.1.

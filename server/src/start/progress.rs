@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use kvorum_member::core::Core;
+use kvorum_member::integrity::repair;
+use kvorum_member::integrity::replay_check;
 use kvorum_replica::stalls::Stuck;
 use kvorum_telemetry::progress::{self, Tasks};
 use tokio::sync::watch;
-
-use crate::member::core::Core;
-use crate::member::{repair, replay_check};
 
 /// The state of a start until the member's threads run.
 #[derive(Clone, Default)]

@@ -21,6 +21,12 @@ use kvorum_disk::reopen::{Repairs, Unopened};
 use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::wal::{Wal, WalMetadata};
 use kvorum_disk::{DiskError, FileSystem, Marker, MemberFiles, create_durable_directories};
+use kvorum_member::core::ReplicaParts;
+use kvorum_member::recovery::misplaced_data::Inquiry;
+use kvorum_member::space::defragmentation;
+use kvorum_member::storage::background::SnapshotPolicy;
+use kvorum_member::storage::folder_lock::FolderLock;
+use kvorum_member::storage::history::HistoryKeeper;
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, RequestIds, Start};
 use kvorum_replica::durable::{self, FileRetention};
@@ -33,12 +39,6 @@ use kvorum_store::{Backend, Member, Restored, StoreConfig};
 use kvorum_telemetry::progress::{TaskKind, Tasks};
 use tracing::info;
 
-use crate::member::background::SnapshotPolicy;
-use crate::member::core::ReplicaParts;
-use crate::member::defragmentation;
-use crate::member::folder_lock::FolderLock;
-use crate::member::history::HistoryKeeper;
-use crate::member::misplaced_data::Inquiry;
 use crate::start::decision::{Allowed, create_and_lock};
 use crate::start::inquiry::find_cluster;
 use crate::start::stored_data::{self, OwnData, StoredData, wal_options};
@@ -97,7 +97,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
     let opening = tasks.begin(TaskKind::Opening);
     let backend = Arc::new(LmdbBackend::open_examined(backend, lmdb_options).map_err(StartError::of)?);
     drop(opening);
-    crate::huge_pages::allow_if_large(backend.size_in_use_bytes());
+    kvorum_member::process::huge_pages::allow_if_large(backend.size_in_use_bytes());
     defragmentation::shrink_at_start(&backend, config.files.bootstrap_defrag_threshold_megabytes)
         .map_err(StartError::of)?;
 

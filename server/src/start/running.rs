@@ -7,26 +7,28 @@ use std::thread::JoinHandle;
 
 use kvorum_base::scheduling;
 use kvorum_base::urls::Url;
+use kvorum_config::{AutoCompaction, Config};
 use kvorum_disk::LmdbBackend;
+use kvorum_front::accepting::Listeners;
+use kvorum_front::resources::Resources;
+use kvorum_front::worker_thread::{self, WorkerOptions};
+use kvorum_member::archive::archive_thread::{self, ArchiveThread};
+use kvorum_member::core::Core;
+use kvorum_member::forwarding::membership_changes;
+use kvorum_member::housekeeping::Housekeeping;
+use kvorum_member::integrity::damage;
+use kvorum_member::monitors::memory_watch;
+use kvorum_member::monitors::outlook::{Files, Observer};
+use kvorum_member::recovery::lost_files;
+use kvorum_member::replication::peer_bridge::PeerBridge;
+use kvorum_member::space::compaction;
+use kvorum_member::storage::background::BackendThread;
+use kvorum_member::storage::history::HistoryKeeper;
 use tracing::info;
 
-use crate::front::accepting::Listeners;
-use crate::front::resources::Resources;
-use crate::front::worker_thread::{self, WorkerOptions};
-use crate::member::archive_thread::{self, ArchiveThread};
-use crate::member::background::BackendThread;
-use crate::member::compaction;
-use crate::member::core::Core;
-use crate::member::history::HistoryKeeper;
-use crate::member::housekeeping::Housekeeping;
-use crate::member::membership_changes;
-use crate::member::outlook::{Files, Observer};
-use crate::member::peer_bridge::PeerBridge;
-use crate::member::{damage, lost_files, memory_watch};
 use crate::start::client_port::PendingClientPort;
 use crate::start::ports::PortUrls;
 use crate::start::{StartError, blocking, clamp};
-use kvorum_config::{AutoCompaction, Config};
 
 /// A running member. Dropping this value completes the requests that the member has accepted, and stops the member.
 /// Afterwards its data directory can be used for another start.

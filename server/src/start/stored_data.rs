@@ -8,6 +8,8 @@ use kvorum_disk::directory::{self, DirectoryContents};
 use kvorum_disk::lmdb::{ExamineError, ExaminedBackend, LmdbBackend, OpenStep};
 use kvorum_disk::reopen::{self, Unopened};
 use kvorum_disk::{Inspected, MemberFiles, REPLACE, ReopenError, WalOptions};
+use kvorum_member::integrity::repair::room_in;
+use kvorum_member::process::index_workers::IndexWorkers;
 use kvorum_node::restart::read_position;
 use kvorum_start::Settings;
 use kvorum_start::log::{JudgedLog, StoredDatabase};
@@ -15,8 +17,6 @@ use kvorum_start::reading::{self, Database, Fault};
 use kvorum_store::{Restored, StoredIndex, StoredRevisions};
 use kvorum_telemetry::progress::{TaskKind, Tasks};
 
-use crate::index_workers::IndexWorkers;
-use crate::member::repair::room_in;
 use crate::start::folders::check_room_for_first_start;
 use crate::start::stored_versions::{check_database, check_format};
 use crate::start::{etcd_data, is_first_start};
@@ -98,11 +98,11 @@ impl Database for RealDatabase<'_> {
 pub fn examine_own(config: &Config, settings: &Settings, tasks: &Tasks) -> Result<OwnData, Fault> {
     let MemberFiles { file_system, places } = MemberFiles::real(config.member_paths());
     let reading = tasks.begin(TaskKind::Opening);
-    let mut revisions = StoredRevisions::new(config.store.value_budget_bytes, IndexWorkers::new());
+    let mut revisions = StoredRevisions::new(config.store.value_budget_bytes, IndexWorkers::on_spare_cores());
     let backend = LmdbBackend::examine(&places.backend(), &mut |step| match step {
         OpenStep::Revision { key, value } => revisions.add(key, value),
         OpenStep::Progress { done_bytes, total_bytes } => {
-            crate::huge_pages::allow_for_index(revisions.index_bytes(), total_bytes);
+            kvorum_member::process::huge_pages::allow_for_index(revisions.index_bytes(), total_bytes);
             reading.record(done_bytes, total_bytes);
         }
     });

@@ -3,6 +3,8 @@
 mod audit;
 mod chunks;
 mod command_line;
+#[cfg(debug_assertions)]
+mod core_locks;
 mod embed;
 mod failure;
 mod findings;
@@ -12,4 +14,6 @@ mod limits;
 mod log_lines;
 mod memory;
 mod outlook;
+#[cfg(debug_assertions)]
+mod panics;
 mod tls;

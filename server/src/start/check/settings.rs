@@ -5,18 +5,18 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::path::Path;
 
+use kvorum_auth::Authenticator;
 use kvorum_base::urls::Url;
 use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapError};
+use kvorum_config::machine::{check_log_output, check_writable, folder_of};
+use kvorum_config::{Config, Failure, Misconfiguration, Mistake, Notice, Rejection, similar_flag};
+use kvorum_member::housekeeping::required_auth::RequiredAuth;
+use kvorum_telemetry::log::{Level, LogOutput, Value};
 
 use super::{Findings, Severity};
 use crate::archive_settings;
-use crate::member::required_auth::RequiredAuth;
 use crate::start::{descriptors, is_first_start};
-use kvorum_auth::Authenticator;
-use kvorum_config::machine::{check_log_output, check_writable, folder_of};
-use kvorum_config::{Config, Failure, Misconfiguration, Mistake, Notice, Rejection, similar_flag};
-use kvorum_telemetry::log::{Level, LogOutput, Value};
 
 /// Adds the right spelling to the refusal of an unknown flag.
 pub(super) fn with_similar_flag(Rejection { mut failure, mistake }: Rejection) -> Failure {

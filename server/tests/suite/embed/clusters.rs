@@ -258,7 +258,7 @@ fn no_write_is_lost_while_leadership_moves() {
 #[test]
 #[allow(clippy::await_holding_lock)] // No other task on this test's runtime takes the lock.
 fn a_leader_that_stops_waits_until_its_successor_is_elected() {
-    use kvorum_server::member::membership_changes::transfer_leadership_before_stop;
+    use kvorum_server::member::forwarding::membership_changes::transfer_leadership_before_stop;
     run(async {
         let cluster = start_cluster(2, |_| {});
         cluster.agree().await;

@@ -1,0 +1,186 @@
+//! The JSON gateway over a WebSocket, as etcd offers it for streams: each message from the client is a piece of the
+//! request body, and each line of the response body is a message to the client.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt, stream};
+use http::header::{
+    AUTHORIZATION, CONNECTION, COOKIE, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
+    SEC_WEBSOCKET_VERSION, UPGRADE,
+};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use http_body_util::BodyDataStream;
+use kvorum_auth::Credentials;
+use kvorum_member::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
+use kvorum_net::pages::failure;
+use sha1::{Digest, Sha1};
+use tokio::sync::mpsc;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
+
+use super::body::{Chunk, ResponseBody};
+use super::chunks::Framing;
+use super::context::{HttpContext, gateway_method, gateway_route, refuse};
+use super::gateway;
+use super::shared_stream::SharedStream;
+use crate::transport::PortContent;
+
+/// A long WebSocket message is split into frames. A frame is sent once it has this many bytes.
+const FRAME_BYTES_MIN: usize = 64 * 1024;
+
+/// Appended to the client's key to compute the answer (RFC 6455).
+const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+/// Whether a request asks to continue as a WebSocket, on a path that has them.
+pub fn is_requested(context: &HttpContext, head: &Parts) -> bool {
+    context.info.serves != PortContent::Metrics
+        && context.config.gateway_calls.is_some()
+        && has_token(&head.headers, CONNECTION, "upgrade")
+        && has_token(&head.headers, UPGRADE, "websocket")
+        && gateway_route(head.uri.path()).is_some()
+}
+
+fn has_token(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
+    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(token))
+}
+
+/// The response to such a request. The connection becomes a WebSocket if its status is 101.
+pub fn accept(context: &HttpContext, head: &Parts) -> Response<ResponseBody> {
+    let admission = context.admission(head);
+    if let Some(refused) = refuse(context, head, admission) {
+        return refused;
+    }
+    let method = gateway_method(head.uri.path());
+    let token = Credentials::of_call(&credentials(&head.headers), None);
+    if let Some(Err(status)) = method.map(|method| context.admit_call(admission, method, token)) {
+        return failure(StatusCode::FORBIDDEN, &status.message).map(|text| ResponseBody::whole(text, &context.account));
+    }
+    let header = |name| head.headers.get(name);
+    let key = header(SEC_WEBSOCKET_KEY).filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
+    let is_valid = head.method == Method::GET && header(SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
+    let Some(key) = key.filter(|_| is_valid) else {
+        let mut response = failure(StatusCode::BAD_REQUEST, "Bad Request");
+        response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+        return response.map(|text| ResponseBody::whole(text, &context.account));
+    };
+    let answer = STANDARD.encode(Sha1::new().chain_update(key).chain_update(KEY_SUFFIX).finalize());
+    let mut response = Response::new(ResponseBody::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(SEC_WEBSOCKET_ACCEPT, answer.try_into().expect("base64 is a valid header"));
+    if header(SEC_WEBSOCKET_PROTOCOL).is_some_and(|protocol| protocol.as_bytes().starts_with(b"Bearer")) {
+        headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
+    }
+    response
+}
+
+/// Serves one call over the WebSocket. `received` are bytes that followed the request.
+pub async fn serve(context: &HttpContext, connection: SharedStream, received: Bytes, handshake: Parts) {
+    let admission = context.admission(&handshake);
+    let mut head = handshake.clone();
+    head.method = Method::POST;
+    head.headers = credentials(&handshake.headers);
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
+    let mut socket =
+        WebSocketStream::from_partially_read(connection, received.into(), Role::Server, Some(config)).await;
+    let (sender, mut receiver) = mpsc::channel(1);
+    let body = futures_util::stream::poll_fn(move |context| receiver.poll_recv(context));
+    let path = gateway_route(head.uri.path()).expect("the path was checked");
+    let response = stream::once(gateway::serve(context, &path, &head, admission, Box::pin(body), Framing::Other));
+    let mut output = pin!(response.flat_map(|response| BodyDataStream::new(response.into_body())));
+    // Pieces of the request that the call has not read yet. Until it has, no more are read from the client.
+    let mut pending: VecDeque<Bytes> = VecDeque::new();
+    let mut line = Line::default();
+    loop {
+        tokio::select! {
+            permit = sender.reserve(), if !pending.is_empty() => match permit {
+                Ok(permit) => permit.send(Ok(pending.pop_front().expect("there is one"))),
+                // After the last request of a call, the rest is ignored.
+                Err(_) => pending.clear(),
+            },
+            message = socket.next(), if pending.is_empty() => {
+                // When the client closes the socket, the call is canceled.
+                let Some(Ok(message)) = message else { return };
+                if message.is_text() || message.is_binary() {
+                    // The separator keeps a number from running into the next message's.
+                    pending.extend([message.into_data(), Bytes::from_static(b"\n")]);
+                }
+                // A client that reads no answers to its pings is not read any further.
+                if socket.flush().await.is_err() {
+                    return;
+                }
+            }
+            data = output.next() => {
+                let Some(data) = data else { break };
+                // The client must not take the first part of a message for the whole.
+                let Ok(data) = data.map(Chunk::into_payload) else { return };
+                let bytes = data.bytes();
+                let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+                for piece in lines.flat_map(|line| line.chunks(FRAME_BYTES_MIN)) {
+                    if let Some(frame) = line.add(piece)
+                        && socket.send(frame).await.is_err()
+                    {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+    if line.is_empty() || socket.send(line.take_frame(true)).await.is_ok() {
+        drop(socket.close(None).await);
+    }
+}
+
+/// A line of the gateway's output, which becomes one text message. A long line is sent in several frames, so that it is
+/// never in memory as a whole.
+#[derive(Default)]
+struct Line {
+    unsent: Vec<u8>,
+    has_sent_frame: bool,
+}
+
+impl Line {
+    /// Adds the next piece, which may end with the line's newline. Returns a frame if one is due.
+    fn add(&mut self, piece: &[u8]) -> Option<Message> {
+        let last_piece = piece.strip_suffix(b"\n");
+        self.unsent.extend_from_slice(last_piece.unwrap_or(piece));
+        let is_due = last_piece.is_some() || self.unsent.len() >= FRAME_BYTES_MIN;
+        is_due.then(|| self.take_frame(last_piece.is_some()))
+    }
+
+    fn take_frame(&mut self, is_final: bool) -> Message {
+        let kind = if std::mem::replace(&mut self.has_sent_frame, !is_final) { Data::Continue } else { Data::Text };
+        Message::Frame(Frame::message(std::mem::take(&mut self.unsent), OpCode::Data(kind), is_final))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.unsent.is_empty() && !self.has_sent_frame
+    }
+}
+
+/// The headers for the gateway. Browsers cannot set `Authorization` here, so the token comes in the list of protocols,
+/// as `Bearer, <token>`, or in the cookie `token`.
+fn credentials(headers: &HeaderMap) -> HeaderMap {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let cookie =
+        text(COOKIE).and_then(|cookies| cookies.split(';').find_map(|cookie| cookie.trim().strip_prefix("token=")));
+    let protocol = text(SEC_WEBSOCKET_PROTOCOL).map(|list| list.split_once("Bearer,").map_or("", |(_, token)| token));
+    let mut forwarded = HeaderMap::new();
+    let token = cookie.or(protocol).map(|token| format!("Bearer {}", token.trim()));
+    if let Some(Ok(token)) = token.map(HeaderValue::try_from) {
+        forwarded.insert(AUTHORIZATION, token);
+    }
+    forwarded
+}

@@ -1,0 +1,25 @@
+//! What the member has for its services besides the core, shared by all connection threads.
+
+use std::sync::Arc;
+
+use kvorum_member::forwarding::leases::RenewalForwarder;
+use kvorum_member::space::defragmentation::Defragmentation;
+use kvorum_member::storage::database_copies::Databases;
+use kvorum_peer::Dialer;
+use kvorum_telemetry::traces::Traces;
+
+use crate::services::shared_answers::SharedAnswers;
+
+pub struct Resources {
+    /// Copies of the database for clients.
+    pub databases: Databases,
+    pub defragmentation: Defragmentation,
+    /// `None`: calls are not traced.
+    pub traces: Option<Traces>,
+    /// Sends questions to other members.
+    pub dialer: Dialer,
+    pub renewal_forwarder: Arc<RenewalForwarder>,
+    pub answers: SharedAnswers,
+    /// Lets only one `LeaseTimeToLive` call at a time list the keys of a large lease.
+    pub long_key_list_turn: tokio::sync::Mutex<()>,
+}

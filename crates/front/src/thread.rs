@@ -1,0 +1,42 @@
+//! The parts that the calls of one connection thread share. Each has one job, and none knows a service. They stay on
+//! their thread: other threads reach it only through its [`mailbox`](kvorum_member::core::mailbox) and the watch publisher.
+//!
+//! - [`callers`] identifies callers and checks their permissions.
+//! - [`leader_wait`] holds calls that require a leader during an election.
+//! - [`proposals`] and [`reads`] gather the writes and linearizable reads of one turn of the event loop, and keep them
+//!   until raft answers. The [`flush_signal`] tells that there are some.
+//! - [`replies`] ends calls and counts them ([`ended_call`]); [`streams`] sends the responses of streaming calls.
+//! - [`reader_pool`] reads the database, and [`watch_hub`] connects the thread's watchers to the member.
+
+mod callers;
+mod ended_call;
+mod flush_signal;
+mod leader_wait;
+mod proposals;
+mod reader_pool;
+mod reads;
+mod replies;
+mod streams;
+mod watch_hub;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kvorum_member::core::Core;
+
+pub use callers::Callers;
+pub use flush_signal::FlushSignal;
+pub use leader_wait::LeaderCheck;
+pub use proposals::{Proposals, wait_for_room};
+pub use reader_pool::{on_reader_pool, read_status, timed_read};
+pub use reads::{Reads, linearize};
+pub use replies::{Replies, StreamedCall};
+pub use streams::{ServerStream, StreamAborted, interruption, left_behind, refusal_while_left_behind};
+pub use watch_hub::attach_watch_hub;
+
+/// The parts that go with a call from its start to its end. Code that needs only one or two of them takes those.
+pub struct CallContext {
+    pub core: Arc<Core>,
+    pub callers: Callers,
+    pub replies: Rc<Replies>,
+}

@@ -1,0 +1,33 @@
+//! Reads of the database, which would block the connection thread.
+
+use std::time::Instant;
+
+use kvorum_api::Code;
+
+use crate::transport::{Responder, Status, add_wait};
+
+/// Runs a read that may touch the backend on the thread's reader pool.
+pub async fn on_reader_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| Status::new(Code::Internal, format!("cannot read the database: {error}")))
+}
+
+/// As [`on_reader_pool`], for the reply to a call, whose record tells the time.
+pub async fn timed_read<T: Send + 'static>(
+    respond: &mut Responder,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let began = Instant::now();
+    let read = on_reader_pool(work).await;
+    respond.add_to_record(|record| add_wait(&mut record.waited.database, began.elapsed()));
+    read
+}
+
+pub fn read_status(error: &kvorum_store::ReadError) -> Status {
+    match error.etcd() {
+        Some(error) => error.into(),
+        // Another member can answer, so clients must try one.
+        None => Status::new(Code::Unavailable, error.to_string()),
+    }
+}

@@ -1,0 +1,477 @@
+//! The threads that drive the member: they step raft, write the log and apply entries.
+//!
+//! Raft's lock is never held while an entry is applied. The log thread and the thread for peers apply entries
+//! themselves if the entries are few and fast, and no other thread uses the store. The apply thread applies the rest.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use kvorum_api::{EtcdError, MemberId, raftpb};
+use kvorum_base::clock::MemberTime;
+use kvorum_base::golang::duration_text;
+use kvorum_base::repeats::RepeatLimit;
+use kvorum_disk::Wal;
+use kvorum_node::DataLoss;
+use kvorum_replica::durable::{Appended, Synced, Write};
+use kvorum_replica::requests::Proposal;
+use kvorum_replica::{ApplyBudget, InDoubt, Raft, RaftOutput};
+use kvorum_telemetry::outlook::pauses::BEAT;
+use kvorum_telemetry::slow_requests::ApplyTiming;
+use kvorum_telemetry::timeline::Stage;
+use kvorum_telemetry::unix_now;
+
+use super::commit_schedule::{self, AppliedWork};
+use super::delivery::Outputs;
+use super::turns::CountedThread;
+use super::{Core, Waiter};
+use crate::core::fatal::Fatal;
+use crate::limits::{SMALL_HOLDING_BYTES, UNCOMMITTED_BYTES_MAX};
+
+/// How long the log thread and the apply thread sleep if nothing wakes them.
+const IDLE_TIME: Duration = Duration::from_secs(1);
+
+/// The most entries that the apply thread applies before it delivers their replies.
+const ENTRIES_APPLIED_MAX: usize = 1_000;
+
+impl Core {
+    /// Passes all proposals to raft. The waiter of each proposal gets an answer by the proposal's deadline.
+    pub fn propose_all(&self, proposals: &mut Vec<Proposal<Waiter>>) {
+        self.with_raft(|raft, _, output| raft.propose(proposals.drain(..), output));
+        // Proposals are left over if the member has failed, because it then runs no raft step.
+        if !proposals.is_empty() {
+            let mut outputs = Outputs::default();
+            outputs.raft.in_doubt.extend(proposals.drain(..).map(|proposal| (proposal.waiter, InDoubt::Stopped)));
+            self.deliver(outputs);
+        }
+    }
+
+    /// Cancels the requests whose clients have left, so that they are not proposed to a later leader. This concerns
+    /// requests that wait for a leader, and requests that would be proposed again after a failover.
+    pub fn withdraw(
+        &self,
+        raft: &mut Raft<Waiter>,
+        has_left: impl Fn(&Waiter) -> bool,
+        output: &mut RaftOutput<Waiter>,
+    ) {
+        raft.withdraw(&has_left, output);
+        if raft.may_propose_later() {
+            self.shared.abandon(&has_left);
+        }
+    }
+
+    /// Passes messages from a peer to raft, in order. If a message shows that a member has lost data, returns the
+    /// sender of that message and the loss.
+    pub fn receive(&self, messages: Vec<raftpb::Message>) -> Option<(MemberId, DataLoss)> {
+        if self.is_stopping() {
+            return None;
+        }
+        // An isolated member drops all messages. It counts heartbeats, to learn whether the others have a leader.
+        if self.status.is_isolated() {
+            if messages.iter().any(|message| message.r#type() == raftpb::MessageType::MsgHeartbeat) {
+                self.files.count_leader_message();
+            }
+            return None;
+        }
+
+        let mut loss = None;
+        // With an audit file, leave the entries to the apply thread: applying writes that file, and heartbeats, which
+        // this thread handles too, must not wait for a disk.
+        self.drive(self.audit.is_none().then_some(ApplyBudget::Inline), |raft, _, output| {
+            for message in messages {
+                self.status.record_message(&message);
+                raft.handle_message(message, output);
+            }
+            loss = output.data_loss.take();
+        });
+        loss
+    }
+
+    /// Runs `act` on raft, and delivers the results. The calling thread neither writes the log nor applies entries.
+    pub fn with_raft(&self, act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>)) {
+        self.drive(None, act);
+    }
+
+    /// Runs `act` on raft, applies committed entries within `budget`, and delivers the results. Entries beyond the
+    /// budget, or all if there is no budget, are left to the apply thread.
+    fn drive(
+        &self,
+        budget: Option<ApplyBudget>,
+        act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>),
+    ) {
+        let mut outputs = Outputs::default();
+        let applied = self.step(&mut outputs.raft, act).and_then(|has_new_work| match budget {
+            Some(budget) => self.apply(budget, &mut outputs),
+            None => Ok(has_new_work),
+        });
+        match applied {
+            Ok(true) => self.clock.apply_wanted.set(),
+            Ok(false) => {}
+            Err(failure) => self.fail(failure.to_string()),
+        }
+        self.deliver(outputs);
+    }
+
+    /// Runs one step of raft under its lock, wakes the log thread if necessary, and sends raft's messages. Returns
+    /// whether the state machine has new work.
+    fn step(
+        &self,
+        output: &mut RaftOutput<Waiter>,
+        act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>),
+    ) -> Result<bool, Fatal> {
+        // A panic in raft must stop the member, even if the caller is a task whose panic would only end a connection.
+        let _guard = self.guard();
+        let mut raft = self.locks.raft.lock();
+        if self.lifecycle.failure().is_some() {
+            return Ok(false);
+        }
+
+        let moment = self.exact_time(Instant::now());
+        let now = moment.rounded_down();
+        raft.record_database_backlog(self.backend.backlog_bytes());
+        raft.step(now, &self.shared, output, |raft, output| act(raft, now, output))?;
+
+        // Publish raft's new state. Messages are queued under raft's lock, which fixes their order.
+        let consensus = raft.consensus();
+        self.status.update(consensus, raft.leader_contact());
+        self.records.timeline.record(
+            moment,
+            &[
+                (Stage::Appended, consensus.last_index()),
+                (Stage::Synced, consensus.persisted_index()),
+                (Stage::Committed, consensus.commit_index()),
+            ],
+        );
+        let wanted_entries = consensus.wanted_entries();
+        let must_write = raft.has_writes();
+        self.outgoing.push(&mut output.messages);
+        drop(raft);
+
+        // Wake other threads and use the network only after the lock is released.
+        if must_write {
+            self.clock.write_wanted.set();
+        }
+        self.send(output);
+        if let (Some(wanted), Some(peers)) = (wanted_entries, self.outgoing.peers()) {
+            peers.fetch_entries(wanted);
+        }
+        Ok(output.machine_has_work)
+    }
+
+    /// Advances raft's clock.
+    fn tick(&self) {
+        self.backend.record_tick(self.reader.applied_index());
+        let root = (self.reader.auth_generation() != 0).then(|| self.reader.auth().revision());
+        self.with_raft(|raft, now, output| {
+            self.withdraw(raft, |waiter| matches!(waiter, Waiter::Channel(sender) if sender.is_closed()), output);
+            raft.record_database_commit(self.backend.running_commit());
+            // `now` is rounded down. Subtract a millisecond, or a lease that was renewed late in a millisecond could
+            // expire a fraction of a millisecond too early.
+            raft.handle_tick(now - Duration::from_millis(1), &self.shared, root, output);
+            self.publish_left_behind(raft.is_left_behind());
+        });
+    }
+
+    /// Tells the watch streams whether this member's disk is stalled while the cluster goes on without it. Logs each
+    /// change.
+    fn publish_left_behind(&self, is_left_behind: bool) {
+        if !self.status.set_left_behind(is_left_behind) {
+            return;
+        }
+        if is_left_behind {
+            tracing::warn!(
+                "ending watches and waiting lock calls, because this member's disk is stalled and the cluster goes on \
+                 without it; check the disk"
+            );
+        } else {
+            tracing::info!("serving watches again");
+        }
+    }
+
+    /// Applies committed entries within `budget`. Returns whether work is left for which the apply thread must be
+    /// woken.
+    fn apply(&self, budget: ApplyBudget, outputs: &mut Outputs) -> Result<bool, Fatal> {
+        if !self.shared.has_work() {
+            return Ok(false);
+        }
+        let may_wait = budget != ApplyBudget::Inline;
+        // If another thread holds the `applying` lock, that thread checks for new work after it releases the lock.
+        let Some(applying) = self.locks.applying.lock_if(may_wait) else { return Ok(false) };
+        self.apply_now(budget, outputs)?;
+        drop(applying);
+        Ok(self.can_apply())
+    }
+
+    fn can_apply(&self) -> bool {
+        self.shared.has_work() && !self.backend.is_awaited_by_entry()
+    }
+
+    /// Lets the proposals and entries continue that have waited for the database's backlog. A commit has just taken it.
+    pub fn resume_after_backlog(&self) {
+        self.with_raft(|_, _, _| {});
+        self.clock.apply_wanted.set();
+    }
+
+    /// Applies committed entries; the caller holds the `applying` lock. Watch events are published under the machine's
+    /// lock, so that every connection thread sees them in order of revision.
+    fn apply_now(&self, budget: ApplyBudget, outputs: &mut Outputs) -> Result<(), Fatal> {
+        // A panic would leave the store half changed.
+        let _guard = self.guard();
+        let Some(mut machine) = self.locks.machine.lock_if(budget != ApplyBudget::Inline) else { return Ok(()) };
+        if self.lifecycle.failure().is_some() {
+            return Ok(());
+        }
+
+        // Apply the entries. After each one, record what the metrics, the archive and the audit file need.
+        let now = self.now();
+        let output = &mut outputs.machine;
+        let mut timing = ApplyTiming::new(&self.metrics, self.config.requests.warning_apply_duration);
+        let mut fingerprints = Vec::new();
+        let began = timing.last();
+        let bytes_before = machine.writer().pending_bytes();
+        let mut is_urgent = false;
+        let applied = machine.apply_each(
+            || self.now(),
+            &self.shared,
+            budget,
+            output,
+            |machine, entry, output| {
+                is_urgent |= commit_schedule::is_urgent(machine.last_request().map(|(kind, _)| kind));
+                timing.record(machine.last_request(), &entry.data);
+                fingerprints.extend(self.archive.as_ref().map(|_| kvorum_archive::fingerprint(&entry.data)));
+                if let Some(audit) = &self.audit {
+                    audit.record(machine, entry, &output.events, timing.last());
+                }
+                // Large entries fill the index faster than the memory thread looks.
+                if entry.data.len() >= SMALL_HOLDING_BYTES {
+                    self.budget.record_store(self.reader.resident());
+                }
+            },
+        );
+        let progress = applied?;
+
+        // Pass the effects on while the machine is still locked.
+        if let Some(archive) = &self.archive {
+            archive.record(machine.writer().take_changes(), &fingerprints);
+        }
+        let moment = self.exact_time(Instant::now());
+        self.records.timeline.record(moment, &[(Stage::Applied, self.reader.applied_index())]);
+        self.authenticator.record_applied(now, &self.reader, std::mem::take(&mut output.tokens));
+        if output.membership_changed {
+            // Update the cached learner flag before any reply is sent. A starting learner begins to serve clients when
+            // its request to publish its name and URLs is answered, and must know by then that it is a learner.
+            self.update_learner_status(&machine);
+        }
+        if output.auth_changed {
+            self.publisher.permissions_changed();
+        }
+        if !output.events.is_empty() {
+            self.publisher.publish_pinned(Arc::from(std::mem::take(&mut output.events)), &self.reader);
+        }
+
+        let operations = machine.writer().pending_operations();
+        let bytes = machine.writer().pending_bytes() - bytes_before;
+        // Report the backlog under the machine's lock: a commit that begins afterwards takes all of it, and resets the
+        // count.
+        self.backend.record_backlog(operations, machine.writer().pending_bytes());
+        self.backend.set_awaited_by_entry(progress.waits_for_commit);
+        drop(machine);
+
+        // Commit promptly near the quota, because the quota is checked against the database's size at the last commit.
+        is_urgent |=
+            !self.has_room(2 * UNCOMMITTED_BYTES_MAX) || self.backend.is_snapshot_due(self.reader.applied_index());
+        let work = AppliedWork { bytes: bytes as u64, time: timing.last() - began, operations, is_urgent };
+        self.backend.record_applied(timing.last(), work);
+        timing.log_slow(moment, &self.records.timeline);
+
+        if progress.raft_waits {
+            self.step(&mut outputs.raft, |_, _, _| {})?;
+        }
+        Ok(())
+    }
+
+    /// Runs the apply thread: applies long-running entries, and those that other threads left.
+    pub fn run_apply_thread(&self) {
+        while !self.is_stopping() {
+            self.clock.apply_wanted.wait(IDLE_TIME);
+            self.drive(Some(ApplyBudget::Entries(ENTRIES_APPLIED_MAX)), |_, _, _| {});
+        }
+    }
+
+    /// Writes and syncs what raft wants persisted. Then applies committed entries within `budget`, and delivers the
+    /// replies.
+    pub fn write_round(&self, budget: ApplyBudget) {
+        let _guard = self.guard();
+        let mut log = self.locks.log.lock();
+        if !self.may_write_log() {
+            return;
+        }
+
+        let writes = self.raft().take_writes();
+        match self.write(&mut log, writes) {
+            Ok(synced) => {
+                drop(log);
+                self.drive(Some(budget), |raft, _, _| synced.iter().for_each(|synced| raft.handle_synced(synced)));
+            }
+            // The write failed because the log's folder is gone, so that no new segment can be created. Keep running,
+            // so that the operator can save a snapshot. If the folder comes back, the next write fails with the same
+            // error.
+            Err(Fatal::Log(_)) if self.files.check().is_err() => {}
+            Err(failure) => self.fail(failure.to_string()),
+        }
+    }
+
+    fn may_write_log(&self) -> bool {
+        self.lifecycle.failure().is_none() && !self.files.are_lost()
+    }
+
+    /// Writes everything that raft wants persisted, with a single fsync.
+    fn write(&self, log: &mut Wal, writes: Vec<Write>) -> Result<Option<Synced>, Fatal> {
+        let mut appended: Option<Appended> = None;
+        let began = Instant::now();
+        let before = log.statistics().record_bytes;
+
+        for write in writes {
+            let bytes: usize = write.persist().entries.iter().map(|entry| entry.data.len()).sum();
+            self.backend.add_log_bytes(bytes as u64);
+            let append = match write {
+                Write::Append(append) => append,
+                Write::Install(install) => {
+                    let peers = self.outgoing.peers().ok_or(Fatal::SnapshotTooEarly)?;
+                    self.metrics.snapshot_apply_in_progress_total.set(1);
+                    let installed = peers.install_snapshot(log, install);
+                    self.metrics.snapshot_apply_in_progress_total.set(0);
+                    installed?
+                }
+            };
+            appended = Some(append.append(log).map_err(Fatal::Log)?.after(appended));
+        }
+
+        let Some(appended) = appended else { return Ok(None) };
+        self.metrics.wal_write_seconds.observe_duration(began.elapsed());
+        let written = log.statistics().record_bytes - before;
+        self.metrics.wal_write_bytes_total.add(i64::try_from(written).unwrap_or(i64::MAX));
+
+        let synced = appended.sync(log).map_err(Fatal::Log)?;
+        if let Some(took) = synced.took() {
+            self.metrics.wal_fsync_seconds.observe_duration(took);
+            self.record_sync(took);
+            self.records.outlook.record_sync(took, unix_now);
+        }
+        if let (true, Some(peers)) = (synced.has_installed(), self.outgoing.peers()) {
+            peers.snapshot_installed()?;
+        }
+        Ok(Some(synced))
+    }
+
+    /// Updates the moving average of fsync times, which paces defragmentation and appears in the member's reports.
+    fn record_sync(&self, took: Duration) {
+        let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let before = self.clock.sync_microseconds.load(Ordering::Relaxed);
+        self.clock.sync_microseconds.store((before * 15 + took) / 16, Ordering::Relaxed);
+    }
+
+    /// Runs raft, the log and the store on the calling thread until nothing is left to do, or an entry waits for a
+    /// commit of the database. Used during a start, before the other threads run, and during shutdown.
+    pub fn run_until_idle(&self) {
+        loop {
+            self.write_round(ApplyBudget::All);
+            let has_writes = self.raft().has_writes();
+            if !self.may_write_log() || !(has_writes || self.can_apply()) {
+                return;
+            }
+        }
+    }
+
+    /// Runs the raft thread, which is raft's clock. It never waits for the disk or the store.
+    pub fn run_raft_thread(&self) {
+        let mut next_tick = Instant::now() + self.config.cluster.heartbeat_interval;
+        while !self.is_stopping() {
+            #[cfg(debug_assertions)]
+            self.panic_points.strike(crate::core::panic_points::PanicPoint::RaftThread);
+            self.sleep_and_note_pause(next_tick);
+            let late = Instant::now().checked_duration_since(next_tick);
+            let Some(late) = late else { continue };
+            self.record_late_heartbeats(late);
+            next_tick = (next_tick + self.config.cluster.heartbeat_interval).max(Instant::now());
+            self.tick();
+            self.records.turns.count(CountedThread::Raft);
+        }
+    }
+
+    /// Sleeps towards `until`, for at most `BEAT` (200 ms). If the thread wakes at least that much too late, records
+    /// that the process was paused. Only the sleep is timed, because a tick may also be late from waiting for a lock.
+    fn sleep_and_note_pause(&self, until: Instant) {
+        let asleep = Instant::now();
+        let time = until.saturating_duration_since(asleep).min(BEAT);
+        self.clock.tick.wait(time);
+        let overslept = asleep.elapsed().saturating_sub(time);
+        if overslept >= BEAT {
+            self.records.outlook.record_pause(unix_now(), overslept, self.config.cluster.election_timeout);
+        }
+    }
+
+    /// Counts and logs heartbeats that were sent more than one interval late: followers may start an election.
+    fn record_late_heartbeats(&self, late: Duration) {
+        static LIMIT: RepeatLimit = RepeatLimit::per_minute(10);
+        let interval = self.config.cluster.heartbeat_interval;
+        if late <= interval || self.status.is_alone() || self.leader() != Some(self.config.member_id) {
+            return;
+        }
+
+        let followers = self.reader.members().members.len() - 1;
+        self.metrics.heartbeat_send_failures_total.add(followers as u64);
+        LIMIT.report(|repeated| {
+            tracing::warn!(
+                for_why = false,
+                "heartbeat-interval" = duration_text(interval).as_str(),
+                "expected-duration" = duration_text(2 * interval).as_str(),
+                "exceeded-duration" = duration_text(late - interval).as_str(),
+                repeated,
+                "leader failed to send out heartbeat on time; the machine is overloaded, or the process was stopped"
+            );
+        });
+    }
+
+    /// Runs the log thread. Entries that arrive during one fsync are written together, and share the next fsync.
+    pub fn run_log_thread(&self) {
+        while !self.is_stopping() {
+            self.clock.write_wanted.wait(IDLE_TIME);
+            #[cfg(debug_assertions)]
+            self.panic_points.strike(crate::core::panic_points::PanicPoint::LogThread);
+            self.write_round(ApplyBudget::Inline);
+        }
+        self.finish_log();
+    }
+
+    /// Ends the log thread during a stop: completes the accepted proposals as far as possible, and fails the other
+    /// requests.
+    fn finish_log(&self) {
+        self.raft().refuse_proposals();
+        self.run_until_idle();
+
+        // Write the last hard state, if the log does not have it yet.
+        let mut log = self.locks.log.lock();
+        let last = self.locks.raft.lock().take_last_write();
+        if let Some(append) = last.filter(|_| self.may_write_log()) {
+            let written = append.append(&mut log).and_then(|appended| appended.sync(&mut log));
+            if let Err(error) = written {
+                self.fail(Fatal::Log(error).to_string());
+            }
+        }
+        drop(log);
+
+        // Wait for any thread that is applying entries, so that their proposals get their real outcome instead of an
+        // error.
+        drop(self.locks.applying.lock());
+        let mut outputs = Outputs::default();
+        self.raft().stop(&self.shared, &mut outputs.raft);
+        self.deliver(outputs);
+    }
+
+    pub(super) fn refuse_read(&self, waiter: Waiter) {
+        let mut outputs = Outputs::default();
+        outputs.raft.reads.push((waiter, Err(EtcdError::Stopped)));
+        self.deliver(outputs);
+    }
+}

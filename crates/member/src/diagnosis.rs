@@ -1,0 +1,10 @@
+//! What a member tells `kvorumctl why` and the console.
+//!
+//! - [`diagnostics`] describes this member, and [`role_risks`] the roles about which a mixed cluster may disagree.
+//! - [`metrics_page`] reads the gauges of `/metrics`.
+//! - [`reports`] collects the reports of all members.
+
+pub mod diagnostics;
+pub mod metrics_page;
+pub mod reports;
+pub mod role_risks;

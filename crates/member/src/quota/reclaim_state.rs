@@ -1,0 +1,29 @@
+//! What the tasks in `reclaim` share with each other, and with the writes that wait for room.
+
+use std::sync::Arc;
+
+use kvorum_store::Reclaimable;
+use parking_lot::Mutex;
+
+use crate::quota::reclaim_plan::Resource;
+
+#[derive(Default)]
+pub struct ReclaimState {
+    pub peer_limits: Mutex<Vec<PeerLimit>>,
+    /// The latest estimate, so that neither an idle store nor a flood of refused writes repeats it.
+    pub estimate: Mutex<Option<(EstimateInputs, Arc<Reclaimable>)>>,
+}
+
+/// The quota of another member, and what counts towards it.
+#[derive(Clone, Copy, Debug)]
+pub struct PeerLimit {
+    pub resource: Resource,
+    pub quota_bytes: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct EstimateInputs {
+    pub compact_revision: i64,
+    pub revision: i64,
+    pub grain_bytes: u64,
+}

@@ -1,0 +1,9 @@
+//! What a running member does when its files, or its majority, are gone.
+//!
+//! - [`lost_files`] pauses a member whose open files were deleted or moved.
+//! - [`misplaced_data`] checks that the member has the right data directory.
+//! - `lost_majority` answers `kvorumutl recover`.
+
+pub mod lost_files;
+pub(crate) mod lost_majority;
+pub mod misplaced_data;
