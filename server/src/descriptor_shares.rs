@@ -3,11 +3,12 @@
 //! The member must be able to open a log segment even while clients hold all the connections they can get. So, as in
 //! etcd, the limit for connections is below the process's limit.
 
-use kvorum_member::limits::{
-    PEER_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS, RESERVED_THREADS, THREAD_DESCRIPTORS, THREAD_DESCRIPTORS_DIVISOR,
-};
 use kvorum_peer::limits::PEER_CONNECTIONS_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::limits::{
+    PEER_DESCRIPTORS_DIVISOR, RESERVED_DESCRIPTORS, RESERVED_THREADS, THREAD_DESCRIPTORS, THREAD_DESCRIPTORS_DIVISOR,
+};
 
 /// The numbers of connections that may be open at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

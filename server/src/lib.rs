@@ -50,6 +50,7 @@ pub mod descriptor_shares;
 pub mod embed;
 #[doc(hidden)]
 pub mod fuzz_entry;
+mod limits;
 pub mod start;
 mod trial_start;
 

@@ -13,14 +13,13 @@ use kvorum_base::repeats::RepeatLimit;
 use kvorum_member::core::Core;
 use kvorum_member::core::lifecycle::Lifecycle;
 use kvorum_member::core::outages::ClientTreatment;
-use kvorum_member::limits::{
-    CONNECTION_STANDSTILL, DIAGNOSIS_CONNECTIONS_MAX, MEMORY_CHECK_INTERVAL, WAITING_CONNECTIONS_MAX,
-};
+use kvorum_member::limits::MEMORY_CHECK_INTERVAL;
 use kvorum_member::memory::Budget;
 use kvorum_net::diagnosis_mark::Mark;
 use kvorum_net::listener::{Acceptor, Listener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+use crate::limits::{CONNECTION_STANDSTILL, DIAGNOSIS_CONNECTIONS_MAX, WAITING_CONNECTIONS_MAX};
 use crate::transport::{Port, PortContent};
 use crate::turning_away::wait_for_first_bytes;
 

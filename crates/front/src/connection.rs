@@ -15,10 +15,6 @@ use http::{HeaderValue, Request};
 use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_auth::Credentials;
 use kvorum_member::core::outages::ClientTreatment;
-use kvorum_member::limits::{
-    CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, GO_AWAY_MILLISECONDS, REQUEST_END_SECONDS_MAX,
-    SEND_BUFFER_BYTES_MAX,
-};
 use kvorum_member::memory::Account;
 use kvorum_net::bursts::{self, Bodies, Body};
 use kvorum_net::client_socket::ClientSocket;
@@ -33,6 +29,10 @@ use tokio::net::TcpStream;
 use crate::dispatch::Dispatcher;
 use crate::http::context::{HttpContext, count_failure};
 use crate::http::{http1, http2};
+use crate::limits::{
+    CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, GO_AWAY_MILLISECONDS, REQUEST_END_SECONDS_MAX,
+    SEND_BUFFER_BYTES_MAX,
+};
 use crate::services::watch::WatchStreams;
 use crate::transport::{
     Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns, MessageReader, Payload,

@@ -14,6 +14,7 @@ pub mod accepting;
 pub mod connection;
 pub mod dispatch;
 pub mod http;
+pub mod limits;
 pub mod resources;
 pub mod services;
 #[cfg(test)]

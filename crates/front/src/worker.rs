@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use kvorum_member::core::Core;
 use kvorum_member::core::mailbox::{Mailbox, Reply};
 use kvorum_member::core::turns::CountedThread;
-use kvorum_member::limits::{READ_BATCH_MAX, RENEWAL_GROUPS_PER_THREAD};
 use kvorum_member::memory::{Accounts, Purpose};
 use kvorum_member::storage::hashes::HashLimiter;
 use kvorum_watch::{WatchConfig, WatchHub};
@@ -16,6 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::MissedTickBehavior;
 
 use crate::dispatch::Dispatcher;
+use crate::limits::{READ_BATCH_MAX, RENEWAL_GROUPS_PER_THREAD};
 use crate::resources::Resources;
 use crate::services::keep_alive::KeepAlive;
 use crate::services::kv::Kv;

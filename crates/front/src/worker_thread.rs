@@ -10,13 +10,13 @@ use std::time::Duration;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_base::scheduling;
 use kvorum_member::core::Core;
-use kvorum_member::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
 use kvorum_member::memory::{Accounts, Closing, ClosingReason};
 use kvorum_watch::WatchConfig;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 
 use crate::accepting::{self, AcceptedConnection, Listeners};
+use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, READER_THREADS_PER_WORKER, STOP_GRACE_MILLISECONDS};
 use crate::resources::Resources;
 use crate::transport::{ConnectionConfig, PortContent};
 use crate::{connection, worker};

@@ -9,12 +9,12 @@ use kvorum_front::transport::{Access, ConnectionConfig};
 use kvorum_front::worker_thread::WorkerOptions;
 use kvorum_member::core::Core;
 use kvorum_member::core::outages::Outage;
-use kvorum_member::limits::GRPC_OVERHEAD_BYTES;
 use kvorum_net::pings::KeepaliveConfig;
 use kvorum_watch::{FRAGMENT_OVERHEAD_BYTES, WatchConfig, WatchLimits};
 use tokio::sync::Semaphore;
 use tracing::info;
 
+use crate::limits::GRPC_OVERHEAD_BYTES;
 use crate::start::descriptors;
 use crate::start::ports::PortUrls;
 

@@ -12,10 +12,10 @@ use kvorum_client::kv::SortBy;
 use kvorum_client::{Client, Config as ClientConfig, Tls};
 use kvorum_cluster::registry::{ENTRIES_MAX, Keys, Registered, RegistryError, read_size};
 use kvorum_config::{Config, DiscoveryService};
-use kvorum_member::limits::DISCOVERY_ANSWER_BYTES_MAX;
 
 use super::StartError;
 use super::blocking::wait_for;
+use crate::limits::DISCOVERY_ANSWER_BYTES_MAX;
 
 /// The backoff before a retry doubles at most this many times, which gives 256 s.
 const DOUBLINGS_MAX: u32 = 8;

@@ -21,9 +21,9 @@ use futures_util::stream::FuturesUnordered;
 use kvorum_api::Code;
 use kvorum_api::status::Status;
 use kvorum_front::accepting::Listeners;
+use kvorum_front::limits::DIAGNOSIS_CONNECTION_TIME_MAX;
 use kvorum_front::transport::{Port, PortContent};
 use kvorum_front::turning_away::wait_for_first_bytes;
-use kvorum_member::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, STARTING_CONNECTIONS_MAX};
 use kvorum_net::diagnosis_mark::{self, Mark};
 use kvorum_net::grpc;
 use kvorum_net::listener::Listener;
@@ -32,6 +32,7 @@ use kvorum_net::stream::Stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 
+use crate::limits::STARTING_CONNECTIONS_MAX;
 use crate::start::progress::StartProgress;
 
 /// The listener begins to accept connections after this time. During a shorter start they stay in the kernel's queue.

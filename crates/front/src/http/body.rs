@@ -11,10 +11,10 @@ use bytes::{Buf, Bytes};
 use futures_core::Stream;
 use futures_util::{FutureExt, StreamExt};
 use hyper::body::{Body, Frame, SizeHint};
-use kvorum_member::limits::REQUEST_END_SECONDS_MAX;
 use kvorum_member::memory::{Account, Charge, Purpose};
 
 use super::shared_json::Share;
+use crate::limits::REQUEST_END_SECONDS_MAX;
 use crate::transport::Payload;
 
 /// The connection failed, or the rest of a response cannot be supplied.

@@ -10,11 +10,11 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use kvorum_member::limits::JSON_CHUNK_BYTES_FLOOR;
 use kvorum_member::memory::{Account, Charge, Grant, Pool, Purpose};
 
 use super::body::Chunk;
 use super::shared_json::{Block, PRIVATE_BYTES_MAX, Share};
+use crate::limits::JSON_CHUNK_BYTES_FLOOR;
 
 /// The buffer of Go's HTTP server. etcd writes a message and then its newline, which share a chunk if both fit.
 const GO_BUFFER_BYTES: usize = 2048;

@@ -22,7 +22,6 @@ use kvorum_gateway::JsonError;
 use kvorum_gateway::body::{BodyReader, Encoder};
 use kvorum_gateway::reply::{Json, LatestConversions, ReplyWriter};
 use kvorum_gateway::{routes, status};
-use kvorum_member::limits::JSON_SLICE_BYTES;
 use kvorum_member::memory::{Account, Charge};
 use kvorum_net::grpc::{CallHeaders, parse_timeout};
 use tokio::sync::OwnedSemaphorePermit;
@@ -31,6 +30,7 @@ use super::body::{Chunk, Interrupted, RequestBody, ResponseBody, discard};
 use super::chunks::{Collector, Framing, split_newline};
 use super::context::HttpContext;
 use super::shared_stream::SharedStream;
+use crate::limits::JSON_SLICE_BYTES;
 use crate::services::watch::WatchStreams;
 use crate::transport::{
     Admission, Call, CallRecord, IncompleteMessage, MessageReader, Messages, Payload, ReplyPart, ReplyReceiver,

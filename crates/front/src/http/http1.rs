@@ -11,7 +11,6 @@ use http_body_util::BodyDataStream;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kvorum_member::limits::{CLOSE_MILLISECONDS_MAX, SEND_BUFFER_BYTES_MAX};
 use kvorum_net::pages::HEAD_BYTES_MAX;
 use kvorum_net::stream::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,6 +20,7 @@ use super::context::HttpContext;
 use super::router::answer;
 use super::shared_stream::SharedStream;
 use super::websocket;
+use crate::limits::{CLOSE_MILLISECONDS_MAX, SEND_BUFFER_BYTES_MAX};
 
 /// Serves one connection until it closes.
 pub async fn serve(context: HttpContext, stream: Stream) {

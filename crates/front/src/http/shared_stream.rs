@@ -11,11 +11,12 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use kvorum_member::limits::{CLIENT_CHECK_INTERVAL, PROMPT_CLIENT_CHECK_INTERVAL};
 use kvorum_member::memory::Account;
 use kvorum_net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
+
+use crate::limits::{CLIENT_CHECK_INTERVAL, PROMPT_CLIENT_CHECK_INTERVAL};
 
 /// hyper doubles a connection's buffer whenever a read fills it, and keeps it. Reads of this size stop that at 16 KiB.
 const READ_BYTES_MAX: u64 = 16 * 1024 - 1;

@@ -16,7 +16,6 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use http_body_util::BodyDataStream;
 use kvorum_auth::Credentials;
-use kvorum_member::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
 use kvorum_net::pages::failure;
 use sha1::{Digest, Sha1};
 use tokio::sync::mpsc;
@@ -30,6 +29,7 @@ use super::chunks::Framing;
 use super::context::{HttpContext, gateway_method, gateway_route, refuse};
 use super::gateway;
 use super::shared_stream::SharedStream;
+use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
 use crate::transport::PortContent;
 
 /// A long WebSocket message is split into frames. A frame is sent once it has this many bytes.

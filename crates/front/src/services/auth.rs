@@ -12,9 +12,9 @@ use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Authenticator, Signer, passwords};
 use kvorum_member::core::Core;
 use kvorum_member::diagnosis::role_risks;
-use kvorum_member::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};
 use kvorum_store::{AUTH_NAME_BYTES_MAX, Applied, Reply, Token, TokenChange};
 
+use crate::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};
 use crate::services::routes::AuthMethod;
 use crate::thread::linearize;
 use crate::transport::{Call, Status, decode, frame_of_reply};

@@ -18,12 +18,12 @@ use kvorum_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use kvorum_api::{EtcdError, LeaseId};
 use kvorum_auth::Identity;
 use kvorum_member::forwarding::leases::RenewalForwarder;
-use kvorum_member::limits::{RENEWAL_ORDER_TIMEOUT, RENEWALS_PER_GROUP, STREAM_RENEWALS_MAX};
 use kvorum_store::Access;
 use kvorum_telemetry::activity::Load;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
+use crate::limits::{RENEWAL_ORDER_TIMEOUT, RENEWALS_PER_GROUP, STREAM_RENEWALS_MAX};
 use crate::thread::{CallContext, interruption};
 use crate::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed, frame_of};
 

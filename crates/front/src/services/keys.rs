@@ -7,10 +7,10 @@ use kvorum_api::kvorumpb::{
 };
 use kvorum_api::ranges::prefix_end;
 use kvorum_member::core::Core;
-use kvorum_member::limits::{FOLDER_ENTRIES_MAX, LISTED_REVISIONS_MAX, SEPARATOR_BYTES_MAX};
 use kvorum_store::{Access, FolderItem, FolderQuery};
 use kvorum_telemetry::audit::find_change;
 
+use crate::limits::{FOLDER_ENTRIES_MAX, LISTED_REVISIONS_MAX, SEPARATOR_BYTES_MAX};
 use crate::thread::{Callers, linearize, on_reader_pool};
 use crate::transport::{Call, Status, decode, frame_of};
 

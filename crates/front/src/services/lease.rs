@@ -13,11 +13,11 @@ use kvorum_api::kvorumpb::{FirstLeaseKeysRequest, FirstLeaseKeysResponse, FirstL
 use kvorum_api::{EtcdError, LeaseId};
 use kvorum_member::core::Core;
 use kvorum_member::forwarding::leases::times;
-use kvorum_member::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, LONG_KEY_LIST_BYTES_MIN};
 use kvorum_member::memory::{Account, Pool, Purpose};
 use kvorum_peer::Dialer;
 use kvorum_store::{Access, Reply, quota_cost};
 
+use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, LONG_KEY_LIST_BYTES_MIN};
 use crate::thread::{Callers, wait_for_room};
 use crate::transport::{Call, Status, decode, frame_of};
 

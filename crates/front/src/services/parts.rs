@@ -18,12 +18,12 @@ use kvorum_api::etcdserverpb::{
 use kvorum_api::framing::Unframer;
 use kvorum_api::{Code, EtcdError, GrpcMethod, mvccpb};
 use kvorum_member::core::Core;
-use kvorum_member::limits::STREAM_BYTES;
 use kvorum_member::memory::Account;
 use kvorum_watch::{OutboxReceiver, StreamEnd, serve_stream};
 use prost::Message;
 
 use super::watch::{StreamMemory, Watch};
+use crate::limits::STREAM_BYTES;
 use crate::thread::left_behind;
 use crate::transport::{Call, ReplyPart, Responder, Status};
 

@@ -7,11 +7,11 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_api::{Code, EtcdError};
-use kvorum_member::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
 use kvorum_member::memory::{Account, Purpose};
 use kvorum_store::{Access, Progress, RangeCursor, ReadError, Reply, check_range};
 
 use super::kv::range_reply::is_in_key_order;
+use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
 use crate::thread::{CallContext, ServerStream, StreamAborted, linearize, on_reader_pool, read_status};
 use crate::transport::{Call, MessageReader, Responder, Status, begin_frame, finish_frame};
 

@@ -14,13 +14,13 @@ use kvorum_api::etcdserverpb::WatchRequest;
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Credentials, Identity};
-use kvorum_member::limits::WATCH_REQUESTS_PER_TURN_MAX;
 use kvorum_member::memory::{Account, Charge, Purpose};
 use kvorum_store::{Access, Caller};
 use kvorum_telemetry::activity::Load;
 use kvorum_watch::{OutboxReceiver, Retries, StreamEnd, WatchGate, WatchHub, WatcherMemory, reason, serve_stream};
 use tokio::sync::oneshot;
 
+use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
 use crate::thread::{CallContext, interruption, left_behind, refusal_while_left_behind};
 use crate::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed};
 

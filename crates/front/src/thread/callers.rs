@@ -11,10 +11,10 @@ use kvorum_api::{EtcdError, GrpcMethod, LeaseId};
 use kvorum_auth::tokens::SimpleTokens;
 use kvorum_auth::{Credentials, Identity, VerifiedToken, matrix};
 use kvorum_member::core::Core;
-use kvorum_member::limits::PROVEN_TOKENS_MAX;
 use kvorum_store::{Access, AuthState};
 
 use super::reads::linearize;
+use crate::limits::PROVEN_TOKENS_MAX;
 use crate::transport::{Call, Status};
 
 /// Users, roles and permissions, with a reference count of this thread's own. A count shared by all threads would move

@@ -12,7 +12,6 @@ use kvorum_base::clock::microseconds;
 use kvorum_base::golang::duration_text;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_member::core::Core;
-use kvorum_member::limits::TRACED_REQUEST_BYTES_MAX;
 use kvorum_store::RequestKind;
 use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity, failures, interventions};
 use kvorum_telemetry::limits::SLOW_REQUEST_LINES_PER_SECOND_MAX;
@@ -22,6 +21,7 @@ use kvorum_telemetry::timeline::{Slow, Wait};
 use kvorum_telemetry::traces::{TracedCall, is_described};
 use kvorum_telemetry::unix_now;
 
+use crate::limits::TRACED_REQUEST_BYTES_MAX;
 use crate::transport::CallRecord;
 
 /// Faster requests are not among the slowest of the day.

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_member::core::{Core, Waiter};
-use kvorum_member::limits::READ_BATCH_MAX;
 use slab::Slab;
 
 use super::flush_signal::FlushSignal;
+use crate::limits::READ_BATCH_MAX;
 use crate::transport::Status;
 
 /// A linearizable read that waits longer for its confirmation counts as slow, as in etcd.

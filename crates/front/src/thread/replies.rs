@@ -11,7 +11,6 @@ use kvorum_api::kvorumpb::{FutureWatcher, LaggingWatcher, WatchingClient};
 use kvorum_api::{EtcdError, GrpcMethod};
 use kvorum_auth::Identity;
 use kvorum_member::core::Core;
-use kvorum_member::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, NAMED_WATCHERS_MIN};
 use kvorum_member::memory::{Charge, Purpose, Turns};
 use kvorum_telemetry::activity::{CallNames, Load, StageTimes, ThreadActivity, failures};
 use kvorum_telemetry::audit::{Audit, Requester};
@@ -19,6 +18,7 @@ use kvorum_telemetry::metrics::{GrpcCode, RequestDurations};
 use kvorum_watch::WatchHub;
 
 use super::ended_call::EndedCall;
+use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, NAMED_WATCHERS_MIN};
 use crate::transport::{
     Call, CallRecord, HEAD_BYTES, Responder, Status, StreamMeter, StreamResponder, add_wait, deadline_reached,
 };

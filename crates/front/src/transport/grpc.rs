@@ -14,7 +14,6 @@ use http::HeaderValue;
 use kvorum_api::descriptors::Described;
 use kvorum_api::framing::head;
 use kvorum_api::{Code, GrpcMethod, HistoryName};
-use kvorum_member::limits::{COUNTED_REQUEST_BYTES_MIN, STREAM_BYTES};
 use kvorum_member::memory::{Account, Charge, Purpose};
 use kvorum_net::bursts::{Bodies, Body};
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
@@ -29,6 +28,7 @@ use super::inflate_turns::{InflateTurns, Turn};
 use super::payload::Payload;
 use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 use super::stream_meter::StreamMeter;
+use crate::limits::{COUNTED_REQUEST_BYTES_MIN, STREAM_BYTES};
 
 pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
 pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};

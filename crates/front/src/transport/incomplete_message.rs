@@ -9,9 +9,11 @@ use std::task::{Context, Poll, ready};
 
 use kvorum_api::status::Status;
 use kvorum_api::{Code, EtcdError};
-use kvorum_member::limits::{LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX};
+use kvorum_member::limits::LARGE_MESSAGE_BYTES_MIN;
 use kvorum_member::memory::{Account, Charge, Grant, Pool, Purpose};
 use tokio::time::Sleep;
+
+use crate::limits::LARGE_MESSAGE_TIME_MAX;
 
 pub struct IncompleteMessage {
     held: Charge,

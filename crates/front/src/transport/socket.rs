@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use kvorum_member::limits::GO_AWAY_MILLISECONDS;
 use kvorum_member::memory::Account;
 use kvorum_net::bursts::Bodies;
 use kvorum_net::client_socket::ClientSocket;
@@ -17,6 +16,7 @@ use kvorum_net::gathering::GatheredWrites;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::payload;
+use crate::limits::GO_AWAY_MILLISECONDS;
 
 /// The half that h2 owns. Its `poll_flush` does nothing; [`Flusher::poll_flush`] sends the data.
 pub struct GatheringSocket(Rc<RefCell<SocketState>>);

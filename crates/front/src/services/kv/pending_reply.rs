@@ -4,11 +4,11 @@
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
-use kvorum_member::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
 use kvorum_member::memory::{Charge, Turn};
 use kvorum_store::{PendingReply, Progress, ReplyPieces};
 
 use super::store_reply::{ReplyOwner, StoreReply, break_off};
+use crate::limits::{BACKEND_SLICE_BYTES, RANGE_SLICE_BYTES};
 use crate::thread::{on_reader_pool, timed_read};
 use crate::transport::{Status, begin_frame, finish_head};
 

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
-use kvorum_member::limits::{
-    BACKEND_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX, LONG_RANGES_PER_THREAD, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES,
-};
 use kvorum_member::memory::{Charge, Pool, Turn};
 use kvorum_store::{PendingReply, Progress, RangeCursor, RangeMeasurement, RangeReply};
 
 use super::pending_reply;
 use super::store_reply::{StoreReply, break_off};
+use crate::limits::{
+    BACKEND_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX, LONG_RANGES_PER_THREAD, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES,
+};
 use crate::thread::{StreamedCall, on_reader_pool, read_status, timed_read};
 use crate::transport::{HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
 

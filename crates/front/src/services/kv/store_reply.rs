@@ -5,10 +5,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kvorum_api::{Code, EtcdError, GrpcMethod};
-use kvorum_member::limits::{SMALL_SORT_BYTES_MAX, SPLIT_REPLY_BYTES_MIN, WAITING_CALL_BYTES};
+use kvorum_member::limits::{SMALL_SORT_BYTES_MAX, WAITING_CALL_BYTES};
 use kvorum_member::memory::{Charge, Pool, Purpose, Turn, Turns};
 use kvorum_store::{RangeReply, ReadError, Reply};
 
+use crate::limits::SPLIT_REPLY_BYTES_MIN;
 use crate::thread::{CallContext, StreamedCall, read_status, timed_read};
 use crate::transport::{
     Call, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamResponder, begin_frame, finish_head, frame_of_reply,
