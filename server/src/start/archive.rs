@@ -30,3 +30,16 @@ pub fn mark_as_forced(config: &Config, core: &Core) -> Result<(), StartError> {
     };
     OriginMark::Forced { index, term }.write(&config.member_dir()).map_err(StartError::of)
 }
+
+/// Reads where the member's history comes from. The archive works without that record: members that join after a
+/// restore never have it.
+pub fn read_origin(config: &Config) -> Option<OriginMark> {
+    OriginMark::read(&config.member_dir()).unwrap_or_else(|error| {
+        tracing::warn!(
+            %error,
+            "cannot read the file member/archive-origin. It holds no keys, so the member starts without it. Check the \
+             disk and the file's permissions; if the file is damaged, delete it"
+        );
+        None
+    })
+}

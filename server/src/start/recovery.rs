@@ -44,10 +44,9 @@ use crate::start::inquiry::find_cluster;
 use crate::start::stored_data::{self, OwnData, StoredData, wal_options};
 use crate::start::{StartError, clamp, take_over, warnings};
 
-/// A member as recovered from its data directory, before any of its threads runs.
+/// A member's open files, and what they have shown, before any of its threads runs.
 pub struct Opened {
     pub lock: FolderLock,
-    pub replica: ReplicaParts,
     pub backend: Arc<LmdbBackend>,
     pub snapshots: SnapshotPolicy,
     pub history: HistoryKeeper,
@@ -65,7 +64,7 @@ pub struct Opened {
 }
 
 /// Opens or creates the files of a member that may run, and rebuilds the store and raft from them.
-pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<Opened, StartError> {
+pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<(Opened, ReplicaParts), StartError> {
     let Allowed { lock, stored, permit, settings, inquiry } = allowed;
     let is_forced = matches!(permit, Permit::Force | Permit::Recover(_));
     let plan = if let Permit::First { plan, .. } = &permit { Some(plan.clone()) } else { None };
@@ -204,18 +203,18 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
         last_index = consensus.last_index().0,
         "starting local member"
     );
-    Ok(Opened {
+    let replica = ReplicaParts {
+        member_id: start.metadata.node_id,
+        cluster_id: start.metadata.cluster_id,
+        machine: Machine::new(writer, consensus.conf_state(), replica_config),
+        raft: Raft::new(consensus, Arc::clone(&ids), replica_config),
+        shared: SharedReplica::new(leases, reader.applied_index()),
+        reader,
+        wal: start.wal,
+        ids,
+    };
+    let opened = Opened {
         lock,
-        replica: ReplicaParts {
-            member_id: start.metadata.node_id,
-            cluster_id: start.metadata.cluster_id,
-            machine: Machine::new(writer, consensus.conf_state(), replica_config),
-            raft: Raft::new(consensus, Arc::clone(&ids), replica_config),
-            shared: SharedReplica::new(leases, reader.applied_index()),
-            reader,
-            wal: start.wal,
-            ids,
-        },
         backend,
         snapshots: SnapshotPolicy {
             directory: snap,
@@ -237,7 +236,8 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<O
         initial_peers,
         inquiry,
         resumption,
-    })
+    };
+    Ok((opened, replica))
 }
 
 /// Creates the folders of a new member. For a forced new cluster, removes the notes of lost data, which would refuse
