@@ -1,12 +1,15 @@
 //! Plain HTTP responses as Go's library and etcd write them, for the client port, the peer port and the proxy.
 
 use std::io::Read as _;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::bufread::GzEncoder;
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode, Uri};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioTimer;
 use kvorum_base::golang::json::Object;
 
 pub const TEXT: &str = "text/plain; charset=utf-8";
@@ -14,6 +17,14 @@ pub const METRICS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8; escapi
 
 /// Request line and headers of an HTTP/1.1 request, as for HTTP/2. A larger one gets the status 431.
 pub const HEAD_BYTES_MAX: usize = crate::authority::HEADER_LIST_BYTES_MAX as usize;
+
+/// The settings of every HTTP/1.1 server. `head_time_max` is how long a client may take for the head of a request;
+/// with `None`, the caller must limit that time.
+pub fn http1_server(head_time_max: Option<Duration>) -> http1::Builder {
+    let mut server = http1::Builder::new();
+    server.timer(TokioTimer::new()).header_read_timeout(head_time_max).max_header_size(HEAD_BYTES_MAX);
+    server
+}
 
 pub fn answer(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = Response::new(body.into());

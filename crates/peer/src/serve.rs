@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use kvorum_api::Fork;
 use kvorum_api::raftpb::{Message, MessageType};
 use prost::Message as _;
@@ -31,7 +31,7 @@ use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_net::listener::{Acceptor, remote_address};
 use kvorum_net::origins::ForeignPage;
-use kvorum_net::pages::HEAD_BYTES_MAX;
+use kvorum_net::pages::http1_server;
 use kvorum_net::tls::IncomingTls;
 
 const STREAM_PREFIX: &str = "/raft/stream/";
@@ -173,11 +173,7 @@ async fn serve(shared: Arc<SharedTransport>, tls: Option<Arc<IncomingTls>>, stre
         let shared = Arc::clone(&shared);
         async move { Ok::<_, Infallible>(respond(&shared, address, request).await) }
     });
-    let connection = hyper::server::conn::http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(head_time)
-        .max_header_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), service);
+    let connection = http1_server(Some(head_time)).serve_connection(TokioIo::new(stream), service);
 
     // An error ends only this connection. An attempt to speak HTTP/2 reveals a misdirected gRPC client, because members
     // use only HTTP/1.1.

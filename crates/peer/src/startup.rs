@@ -23,7 +23,7 @@ use kvorum_cluster::verdict::PeerPort;
 use kvorum_cluster::{MEMBERS_PATH, StartupDisk};
 use kvorum_net::listener::{Acceptor, Listener};
 use kvorum_net::origins::ForeignPage;
-use kvorum_net::pages::HEAD_BYTES_MAX;
+use kvorum_net::pages::http1_server;
 use kvorum_net::tls::IncomingTls;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -120,9 +120,8 @@ impl StartupPort {
             self.record_heartbeat(request).await;
             Ok::<_, Infallible>(reply)
         });
-        let mut http = hyper::server::conn::http1::Builder::new();
         // Ignore an error: it ends only this connection, and members retry.
-        drop(http.max_header_size(HEAD_BYTES_MAX).serve_connection(TokioIo::new(stream), service).await);
+        drop(http1_server(None).serve_connection(TokioIo::new(stream), service).await);
     }
 
     /// A leader posts its heartbeats while this member has no stream to it.

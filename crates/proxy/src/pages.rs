@@ -11,12 +11,12 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyDataStream, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use kvorum_client::transport::open_socket;
 use kvorum_client::{Client, EtcdError, Tls};
 use kvorum_net::origins::ForeignPage;
 use kvorum_net::pages::{
-    HEAD_BYTES_MAX, METRICS_TEXT, TEXT, answer, compress_metrics, failure, health_body, redirect_to_clean_path,
+    METRICS_TEXT, TEXT, answer, compress_metrics, failure, health_body, http1_server, redirect_to_clean_path,
 };
 use kvorum_net::stream::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -77,10 +77,8 @@ pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_cert
             Ok(compress_metrics(&head, pages.respond(&head.method, path, is_secure).await).map(Full::new))
         }
     });
-    let mut server = hyper::server::conn::http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(PAGE_HEAD_TIME).max_header_size(HEAD_BYTES_MAX);
     // The error says that the client broke the connection.
-    drop(server.serve_connection(TokioIo::new(stream), service).await);
+    drop(http1_server(Some(PAGE_HEAD_TIME)).serve_connection(TokioIo::new(stream), service).await);
 }
 
 /// Why a health page reports a failure, in etcd's words.

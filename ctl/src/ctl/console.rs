@@ -17,9 +17,9 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use kvorum_client::{ErrorKind, EtcdError};
-use kvorum_net::pages::HEAD_BYTES_MAX;
+use kvorum_net::pages::http1_server;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 
@@ -120,7 +120,5 @@ async fn serve(socket: TcpStream, site: Rc<Site>, is_known: Rc<Cell<bool>>) {
     let service = service_fn(|request| async { Ok::<_, Infallible>(site.answer(request, &is_known).await) });
     // Errors concern only this connection.
     drop(socket.set_nodelay(true));
-    let mut http = hyper::server::conn::http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIME_MAX).max_header_size(HEAD_BYTES_MAX);
-    drop(http.serve_connection(TokioIo::new(socket), service).await);
+    drop(http1_server(Some(REQUEST_TIME_MAX)).serve_connection(TokioIo::new(socket), service).await);
 }

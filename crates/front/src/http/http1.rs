@@ -11,7 +11,7 @@ use http_body_util::BodyDataStream;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kvorum_net::pages::HEAD_BYTES_MAX;
+use kvorum_net::pages::{HEAD_BYTES_MAX, http1_server};
 use kvorum_net::stream::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -53,12 +53,12 @@ pub async fn serve(context: HttpContext, stream: Stream) {
             Ok(answer(&context, &head, Box::pin(body)).await)
         }
     });
-    let connection = hyper::server::conn::http1::Builder::new()
+    // The stream limits the time for a head.
+    let connection = http1_server(None)
         // Some clients close their sending side right after the request and still expect a response.
         .half_close(true)
         // Header names as Go writes them, for clients that do not ignore case.
         .title_case_headers(true)
-        .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size((context.account.stream_window as usize).clamp(2 * HEAD_BYTES_MAX, SEND_BUFFER_BYTES_MAX))
         .serve_connection(TokioIo::new(stream.clone()), service);
     let ended = match connection.without_shutdown().await {
