@@ -147,6 +147,10 @@ impl Census {
             Some(Veto::RejectingSurvivor { member: member.to_string(), reason })
         });
         census.veto = if has_quorum { Some(Veto::Quorum) } else { census.find_veto(rejection) };
+
+        let may_be_newer = |row: &CensusRow| matches!(row.fate, Fate::Running | Fate::Starting | Fate::Rejecting);
+        let is_informed = census.own_log().is_some() && !census.rows.iter().any(may_be_newer);
+        assert!(is_informed || census.veto.is_some(), "a survivor continues only if it knows every running log");
         census
     }
 

@@ -275,6 +275,9 @@ pub fn next_step(local: &Local, survey: &Survey) -> Step {
         },
     };
 
+    let joins = matches!(step, Ok(Step::Join { .. }));
+    assert!(!joins || local.remains == Remains::Nothing, "a member joins only after its old files were moved aside");
+
     step.unwrap_or_else(|obstacle| match obstacle {
         Obstacle::NotListed
         | Obstacle::FilesOfOtherMember(_)

@@ -162,7 +162,7 @@ impl Verdict {
 }
 
 pub fn decide(evidence: &Evidence) -> Verdict {
-    match (&evidence.disk, &evidence.flags.intent, &evidence.running) {
+    let verdict = match (&evidence.disk, &evidence.flags.intent, &evidence.running) {
         (Disk::Unusable(reason), ..) => Verdict::StayOut(Objection::Files(reason.clone())),
         (Disk::Unread, ..) => Verdict::Serve,
         (Disk::Data(data), _, None) => before_restart(evidence, data),
@@ -170,7 +170,15 @@ pub fn decide(evidence: &Evidence) -> Verdict {
         (Disk::Empty, Intent::Found(founding), _) => before_founding(evidence, founding),
         (Disk::Empty, Intent::JoinAs(id), _) => before_joining(evidence, |member| member.id == *id),
         (Disk::Empty, Intent::Join, _) => before_joining(evidence, |member| evidence.flags.has_url_of(member)),
+    };
+
+    let is_empty = matches!(evidence.disk, Disk::Empty);
+    match verdict {
+        Verdict::Found | Verdict::Join { .. } => assert!(is_empty, "a member with data neither founds nor joins"),
+        Verdict::Serve => assert!(!is_empty, "a member without data must found or join before it serves"),
+        _ => {}
     }
+    verdict
 }
 
 /// The verdict for a member with an empty disk that is configured to join. `is_own` recognizes this member in a member

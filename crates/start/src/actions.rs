@@ -103,6 +103,20 @@ pub enum Event {
     Done,
 }
 
+impl Event {
+    /// Whether this can be the outcome of `action`. [`Action::Run`] and [`Action::Exit`] have none.
+    pub(crate) fn answers(&self, action: &Action) -> bool {
+        matches!(
+            (action, self),
+            (Action::Read { .. }, Self::Read(_))
+                | (Action::Plan, Self::Planned(_))
+                | (Action::Ask(_), Self::Heard(_) | Self::Done)
+                | (Action::Send(_), Self::Sent(_))
+                | (Action::Change(_) | Action::Wait { .. }, Self::Done)
+        )
+    }
+}
+
 /// The answers to [`Questions`], and what the peer port has recorded until their end.
 #[derive(Clone, Debug, Default)]
 pub struct Heard {

@@ -132,6 +132,8 @@ impl Start {
     /// Takes the outcome of the last action, and returns the next one. Nothing follows [`Action::Run`] and
     /// [`Action::Exit`].
     pub fn handle(&mut self, now: MemberTime, event: Event) -> Action {
+        assert!(event.answers(&self.current.0), "the host has answered {:?} with {event:?}", self.current.0);
+
         let action = match (event, self.current.0.clone()) {
             (Event::Read(reading), _) => self.record_reading(now, *reading).unwrap_or_else(|| self.decide(now)),
             (Event::Planned(planned), _) => self.record_plan(planned).unwrap_or_else(|| self.decide(now)),
@@ -152,6 +154,7 @@ impl Start {
         if matches!(action, Action::Ask(_)) {
             self.attempt.began.get_or_insert(now);
         }
+        self.assert_allowed(&action);
         self.current = (action.clone(), now);
         action
     }
@@ -190,6 +193,26 @@ impl Start {
                 StartupDisk::OlderCopy { standing: Box::new(copy.standing.clone()), cluster: copy.cluster.clone() }
             }
             _ => StartupDisk::Unusable,
+        }
+    }
+
+    /// The invariants of the actions that run raft or move data. They hold whatever the files and the peers say.
+    fn assert_allowed(&self, action: &Action) {
+        let is_forced = self.settings.flags.is_forced;
+        assert!(!(is_forced && self.may_force), "--force-new-cluster is both obeyed and undecided");
+
+        match action {
+            Action::Run(Permit::First { .. }) => {
+                assert!(*self.effective_contents() == Contents::Empty, "a first start needs an empty disk");
+            }
+            Action::Run(permit) => {
+                assert!(matches!(self.effective_contents(), Contents::Sound(_)), "a restart needs sound data");
+                assert_eq!(*permit == Permit::Restart, !is_forced, "only a decision to force leads to a new cluster");
+            }
+            Action::Change(Change::MoveDatabase(_)) => {
+                assert!(self.may_repair(), "only a member that repairs itself moves its database aside");
+            }
+            _ => {}
         }
     }
 

@@ -273,6 +273,7 @@ impl Writer {
             }
         }
 
+        assert!(self.taken.index <= self.applied.index, "the consistent index must not go back between commits");
         self.taken = self.applied;
         let batch = CommitBatch { sequence: self.uncommitted.sequence, operations: self.uncommitted.take() };
         self.uncommitted.sequence += 1;

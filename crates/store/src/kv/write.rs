@@ -308,6 +308,8 @@ impl<'a> WriteSession<'a> {
     /// Ends the log entry's changes: publishes the new revision to readers together with the changes to leases, and
     /// appends one batch to `events` if any key has changed.
     pub(crate) fn finish(mut self, events: &mut Vec<EventBatch>) {
+        assert_eq!(self.shared.revision(), self.begin, "the revision has changed while an entry was applied");
+
         let revision = self.revision();
         self.shared.operations.add(&self.operations);
         self.index.complete();
