@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::support::{kvorumutl, put, run, save, succeed, text};
+use crate::support::{kvorumutl, run, save, succeed, text};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, embed, tools};
 
@@ -81,7 +81,7 @@ fn assert_all_refuse(member: &mut Member, cause: &str) {
 /// A killed member, with remains that a start removes.
 async fn killed_member() -> Member {
     let mut member = Member::start(&tools::kvorum(), &[]).expect("the server must start");
-    put(&member, "key", "value").await;
+    member.client().put("key", "value").await;
     member.kill();
     let folder = member.folder().join("data/member");
     fs::create_dir(folder.join("backend.1.kvorum.tmp")).expect("the folder is writable");

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-use crate::support::{kvorumutl, put, run, save, succeed, text};
+use crate::support::{kvorumutl, run, save, succeed, text};
 use kvorum_interop::disk::tree;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
@@ -49,7 +49,7 @@ async fn starts_purges_and_defragmentations_keep_them() {
     let member = server.folder().join("data/member");
     plant(&member, &LOOKALIKES);
     server.restart().expect("the server must start");
-    put(&server, "a", "1").await;
+    server.client().put("a", "1").await;
     server.stop();
     plant(&member, &["backend/data.mdb.copy"]);
     succeed(kvorumutl(), &["defrag", "--data-dir", text(&data)]);
@@ -79,7 +79,7 @@ async fn a_numbered_copy_does_not_replace_the_database() {
     server.stop();
     succeed(Path::new("cp"), &["-r", text(&member.join("backend")), text(&old)]);
     server.restart().expect("the server must start");
-    put(&server, "a", "1").await;
+    server.client().put("a", "1").await;
     server.stop();
     for name in ["backend.20250131", "backend.1"] {
         fs::rename(&old, member.join(name)).expect("the copy can be moved");

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::support::{State, check_private, disarm, fill, kv, kvorumutl, put, run, save, state, succeed, text};
+use crate::support::{State, check_private, disarm, fill, kv, kvorumutl, run, save, state, succeed, text};
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{Folder, tools};
@@ -74,7 +74,7 @@ async fn snapshots_of_both_are_restored_into_both() {
             let old = pb::RangeRequest { key: "last".into(), revision: expected.revision, ..Default::default() };
             let refused = kv(&restored).range(old).await.expect_err("the old revision must be compacted");
             assert_eq!(refused.message(), "etcdserver: mvcc: required revision has been compacted");
-            put(&restored, "behind", "1").await;
+            restored.client().put("behind", "1").await;
             bumped.push(state(&restored).await);
         }
         assert_eq!(bumped[0], bumped[1], "the states after --bump-revision must be equal");
@@ -109,7 +109,7 @@ async fn restore_into_a_separate_log_directory() {
     let Some(implementations) = implementations() else { return };
     let ours = &implementations[1];
     let member = Member::start(&ours.server, &[]).expect("the server must start");
-    put(&member, "a", "1").await;
+    member.client().put("a", "1").await;
     let expected = state(&member).await;
     let folder = Folder::new();
     let file = folder.path().join("saved.db");

@@ -43,10 +43,6 @@ pub async fn fill(member: &Member) {
     member.client().maintenance().alarm(alarm).await.expect("an alarm is raised");
 }
 
-pub async fn put(member: &Member, key: &str, value: &str) {
-    member.client().put(key, value).await;
-}
-
 /// Clears the alarm that [`fill`] raised, because it blocks puts.
 pub async fn disarm(member: &Member) {
     let alarm = pb::AlarmRequest {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::support::{State, check_private, disarm, fill, identity, kvorumutl, put, state, succeed, term, text};
+use crate::support::{State, check_private, disarm, fill, identity, kvorumutl, state, succeed, term, text};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
 
@@ -31,7 +31,7 @@ async fn migrate_there_and_back(source: &Path, target: &Path, snapshot_count: u6
     assert!(member.log().contains("took over the data of etcd"));
     check_private(&data);
     disarm(&member).await;
-    put(&member, "by Kvorum", "1").await;
+    member.client().put("by Kvorum", "1").await;
     let expected = state(&member).await;
     member.stop();
     member.restart().expect("Kvorum must start again on the same data");
@@ -39,7 +39,7 @@ async fn migrate_there_and_back(source: &Path, target: &Path, snapshot_count: u6
 
     // The export must also work after a kill, when it has to determine the committed entries itself.
     let old_term = term(&member).await;
-    put(&member, "again", "2").await;
+    member.client().put("again", "2").await;
     let expected = state(&member).await;
     if is_killed {
         member.kill();
@@ -57,7 +57,7 @@ async fn migrate_there_and_back(source: &Path, target: &Path, snapshot_count: u6
     let new_identity = identity(&etcd).await;
     assert_eq!((new_identity.cluster_id, new_identity.member_id), (old_identity.cluster_id, old_identity.member_id));
     assert!(term(&etcd).await > old_term);
-    put(&etcd, "by etcd", "2").await;
+    etcd.client().put("by etcd", "2").await;
     etcd.stop();
     assert!(etcd.log().contains("verification of persisted state successful"));
     member.restart().expect("the export must not change Kvorum's data");
@@ -106,7 +106,7 @@ async fn migrate_from_older_release(older: &Path, snapshot_count: u64) {
     assert_eq!(state_without_hash_revision(&member).await, expected);
     assert_eq!(identity(&member).await, old_identity);
     disarm(&member).await;
-    put(&member, "by Kvorum", "1").await;
+    member.client().put("by Kvorum", "1").await;
     member.stop();
     member.restart().expect("Kvorum must start again on the same data");
 }

@@ -26,6 +26,7 @@ pub use self::cluster::{
 pub use self::proxy::Proxy;
 pub use rustix::process::Signal;
 
+use crate::client::put;
 use crate::network::PeerPort;
 use crate::ports::{client_url, free_address, free_url, peer_url};
 use crate::refused_call::RefusedCall;
@@ -170,6 +171,11 @@ impl Member {
     /// to the runtime of the first caller.
     pub fn client(&self) -> Client {
         self.client.get_or_init(|| Client::new(&self.client_url)).clone()
+    }
+
+    /// Puts a key as soon as the member takes writes, and returns the revision. A put that fails may still take effect.
+    pub async fn put_eventually(&self, key: &str) -> i64 {
+        until("a put succeeds", async || self.client().try_put(put(key, "value")).await).await
     }
 
     /// The folder that contains `data` and `log`.

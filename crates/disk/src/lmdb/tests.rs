@@ -22,7 +22,7 @@ fn append(main: i64, tombstone: bool, value: &[u8]) -> Operation {
     Operation::AppendRevision { revision: Revision::new(main, 0), tombstone, value: value.into() }
 }
 
-fn put(bucket: Bucket, key: &[u8], value: &[u8]) -> Operation {
+pub(super) fn put(bucket: Bucket, key: &[u8], value: &[u8]) -> Operation {
     Operation::Put { bucket, key: key.into(), value: value.into() }
 }
 

@@ -77,13 +77,8 @@ fn archived(member: &Member) -> i64 {
 
 /// Puts a key, and waits until this member knows that the archive has it.
 async fn put_and_archive(member: &Member, key: &str) {
-    let revision = put(member, key).await;
+    let revision = member.put_eventually(key).await;
     until_value("the archive has the put", || archived(member), |archived| *archived >= revision).await;
-}
-
-async fn put(member: &Member, key: &str) -> i64 {
-    let request = kvorum_testkit::client::put(key, "value");
-    until("a put succeeds", async || member.client().try_put(request.clone()).await).await
 }
 
 /// The current revision, and all keys at `revision`.

@@ -12,6 +12,7 @@ use kvorum_interop::call::{Call, Reply};
 use kvorum_interop::pair::{Half, both};
 use kvorum_interop::raw;
 use kvorum_interop::watching::{ARRIVAL, Seen, WatchStream};
+use kvorum_testkit::client::put;
 use kvorum_testkit::http;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::tools;
@@ -23,10 +24,6 @@ async fn start() -> Option<(Half, Half)> {
     let server = tools::server_under_test();
     let etcd = tools::or_skip(tools::etcd())?;
     Some((Half::start(&etcd, &[]).await, Half::start(&server, &[]).await))
-}
-
-fn put(key: &'static str, value: &'static str) -> pb::PutRequest {
-    pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
 }
 
 fn txn(success: impl IntoIterator<Item = Request>) -> Call {

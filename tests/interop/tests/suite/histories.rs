@@ -14,11 +14,6 @@ async fn start(flags: &[&str]) -> Cluster {
     Cluster::bootstrap(&[&kvorum; 3], &[&[QUICK_ELECTIONS], flags].concat()).await
 }
 
-async fn put(member: &Member, key: &str) {
-    let request = kvorum_testkit::client::put(key, "value");
-    until("a put succeeds", async || member.client().try_put(request.clone()).await).await;
-}
-
 /// Members hear with the leader's next tick how far the others have come. An expiry takes many.
 async fn until_all_know(member: &Member) {
     let client = member.client();
@@ -86,12 +81,12 @@ fn assert_stops(member: &mut Member, texts: &[&str]) {
 fn a_member_that_was_restored_or_rolled_back_alone_stops_although_the_others_have_restarted() {
     run(async {
         let mut cluster = start(&[]).await;
-        put(&cluster.members[2], "early").await;
+        cluster.members[2].put_eventually("early").await;
         let snapshot = save(&cluster.members[2], "snapshot");
         cluster.members[2].stop();
         copy(&cluster.members[2], "data", "copy");
         cluster.members[2].restart().expect("it starts");
-        put(&cluster.members[2], "late").await;
+        cluster.members[2].put_eventually("late").await;
         until_all_know(&cluster.members[2]).await;
         stop_all(&mut cluster.members);
         start_all(&mut cluster.members[..2]);
@@ -100,7 +95,7 @@ fn a_member_that_was_restored_or_rolled_back_alone_stops_although_the_others_hav
         assert_stops(&mut cluster.members[2], &["data of another history", "kvorumctl member replace"]);
         copy(&cluster.members[2], "copy", "data");
         assert_stops(&mut cluster.members[2], &["data loss: this member confirmed", "kvorumctl member replace"]);
-        put(&cluster.members[0], "the others serve").await;
+        cluster.members[0].put_eventually("the others serve").await;
     });
 }
 
@@ -117,10 +112,10 @@ fn a_log_from_before_a_restore_is_not_replayed_onto_it() {
             let mut cluster = Cluster::bootstrap(&[&kvorum], &[QUICK_ELECTIONS, snapshot_count, &wal_dir]).await;
             // The second time, the log itself began with a restore.
             for round in ["first", "second"] {
-                put(&cluster.members[0], round).await;
+                cluster.members[0].put_eventually(round).await;
                 let snapshot = save(&cluster.members[0], round);
                 for _ in 0..10 {
-                    put(&cluster.members[0], "late").await;
+                    cluster.members[0].put_eventually("late").await;
                 }
                 cluster.members[0].stop();
                 let refusal = if round == "first" { "the database was restored" } else { "is not the log with which" };
@@ -161,7 +156,7 @@ fn the_only_member_stops_if_a_sector_of_zeros_ends_its_log_early() {
         let flags = [QUICK_ELECTIONS, "--backend-batch-interval=1h"];
         let mut member = Member::start(&tools::kvorum(), &flags).expect("it starts");
         member.client().put("key", "first".repeat(1_000)).await;
-        put(&member, "later").await;
+        member.put_eventually("later").await;
         until_all_know(&member).await;
         member.kill();
         let path = member.folder().join("data/member/wal/0000000000000000-0000000000000000.wal");
@@ -191,17 +186,17 @@ fn a_member_with_newer_data_stops_beside_a_majority_of_older_copies() {
             cluster.members.iter().for_each(|member| copy(member, "data", "copy"));
             start_all(&mut cluster.members);
             for key in 0..40 {
-                put(&cluster.members[2], &format!("before {key}")).await;
+                cluster.members[2].put_eventually(&format!("before {key}")).await;
             }
             until_all_know(&cluster.members[2]).await;
             cluster.members.iter_mut().rev().for_each(|member| _ = member.stop());
             cluster.members[..2].iter().for_each(|member| copy(member, "copy", "data"));
             start_all(&mut cluster.members[..2]);
             for key in 0..keys_after_the_rollback {
-                put(&cluster.members[0], &format!("after {key}")).await;
+                cluster.members[0].put_eventually(&format!("after {key}")).await;
             }
             assert_stops(&mut cluster.members[2], &["data loss in the cluster", "--force-new-cluster"]);
-            put(&cluster.members[0], "the others serve").await;
+            cluster.members[0].put_eventually("the others serve").await;
         }
     });
 }
@@ -213,7 +208,7 @@ fn the_term_rises_with_each_restore_that_raises_the_revision() {
         let mut cluster = start(&[]).await;
         let snapshot = save(&cluster.members[0], "snapshot");
         let term = async |member: &Member| {
-            put(member, "key").await;
+            member.put_eventually("key").await;
             member.client().maintenance().status(pb::StatusRequest {}).await.expect("a status").into_inner().raft_term
         };
 
@@ -245,9 +240,9 @@ fn only_members_that_were_restored_from_the_same_point_form_a_cluster_whichever_
         let kvorumutl = tools::kvorumutl();
         for flags in [&[][..], &["--bump-revision=1000", "--mark-compacted"]] {
             let mut cluster = start(&[]).await;
-            put(&cluster.members[0], "early").await;
+            cluster.members[0].put_eventually("early").await;
             let early = save(&cluster.members[0], "early");
-            put(&cluster.members[0], "late").await;
+            cluster.members[0].put_eventually("late").await;
             let late = save(&cluster.members[0], "late");
             stop_all(&mut cluster.members);
             restore(&cluster, 0, &kvorumutl, &late, flags);
@@ -269,7 +264,7 @@ fn only_members_that_were_restored_from_the_same_point_form_a_cluster_whichever_
             cluster.members[joined].set_program(&tools::kvorum(), &[]);
             cluster.members[joined].restart().expect("it serves");
             cluster.move_leader(joined).await;
-            put(&cluster.members[joined], "last").await;
+            cluster.members[joined].put_eventually("last").await;
             cluster.agree().await;
             assert_eq!(cluster.client(2).get("late").await.as_deref(), Some("value"));
         }
@@ -281,11 +276,11 @@ fn only_members_that_were_restored_from_the_same_point_form_a_cluster_whichever_
 fn data_without_a_name_do_not_undo_a_restore_after_the_leader_has_changed() {
     run(async {
         let mut cluster = start(&[]).await;
-        put(&cluster.members[0], "early").await;
+        cluster.members[0].put_eventually("early").await;
         let snapshot = save(&cluster.members[0], "snapshot");
         for index in [0, 1, 2, 0, 1, 2] {
             cluster.move_leader(index).await;
-            put(&cluster.members[2], "abandoned").await;
+            cluster.members[2].put_eventually("abandoned").await;
         }
         stop_all(&mut cluster.members);
         let mut late = cluster.members.remove(2);
@@ -300,12 +295,12 @@ fn data_without_a_name_do_not_undo_a_restore_after_the_leader_has_changed() {
         for index in [0, 1, 0] {
             cluster.move_leader(index).await;
             for _ in 0..3 {
-                put(&cluster.members[index], "restored").await;
+                cluster.members[index].put_eventually("restored").await;
             }
         }
 
         assert_stops(&mut late, &["data of another history"]);
-        put(&cluster.members[1], "the others serve").await;
+        cluster.members[1].put_eventually("the others serve").await;
         assert_eq!(cluster.client(1).get("abandoned").await, None);
     });
 }
@@ -316,7 +311,7 @@ fn a_founder_with_an_empty_disk_gets_the_data_of_the_restored_ones() {
     run(async {
         for is_joining in [false, true] {
             let mut cluster = start(&[]).await;
-            put(&cluster.members[0], "saved").await;
+            cluster.members[0].put_eventually("saved").await;
             let snapshot = save(&cluster.members[0], "snapshot");
             stop_all(&mut cluster.members);
             (0..2).for_each(|index| restore(&cluster, index, &tools::kvorumutl(), &snapshot, &[]));
@@ -331,7 +326,7 @@ fn a_founder_with_an_empty_disk_gets_the_data_of_the_restored_ones() {
             cluster.members[2].kill();
             start_all(&mut cluster.members[2..]);
             cluster.move_leader(2).await;
-            put(&cluster.members[2], "last").await;
+            cluster.members[2].put_eventually("last").await;
             cluster.agree().await;
         }
     });
@@ -341,10 +336,10 @@ fn a_founder_with_an_empty_disk_gets_the_data_of_the_restored_ones() {
 fn members_that_are_restored_one_by_one_start_once_all_are_also_from_the_same_snapshot_again() {
     run(async {
         let mut cluster = start(&[]).await;
-        put(&cluster.members[0], "saved").await;
+        cluster.members[0].put_eventually("saved").await;
         let snapshot = save(&cluster.members[0], "snapshot");
         for refusal in ["data of another history", "restored without the others"] {
-            put(&cluster.members[0], "discarded").await;
+            cluster.members[0].put_eventually("discarded").await;
             until_all_know(&cluster.members[0]).await;
             cluster.members[0].stop();
             restore(&cluster, 0, &tools::kvorumutl(), &snapshot, &[]);
@@ -364,7 +359,7 @@ fn a_member_that_joined_an_earlier_restore_of_the_same_snapshot_does_not_stop_th
     run(async {
         let kvorum = Program::new("kvorum", &tools::kvorum());
         let mut cluster = Cluster::bootstrap(&[&kvorum], &[QUICK_ELECTIONS]).await;
-        put(&cluster.members[0], "saved").await;
+        cluster.members[0].put_eventually("saved").await;
         let snapshot = save(&cluster.members[0], "snapshot");
         let restore_alone = |member: &mut Member| {
             member.stop();
@@ -391,11 +386,11 @@ fn a_restore_by_etcdctl_3_4_starts_with_the_members_that_it_was_given() {
         let Some(etcdctl) = tools::or_skip(tools::etcdctl_34()) else { return };
         let Some(etcd) = tools::or_skip(tools::etcd_34()) else { return };
         let mut cluster = start(&[]).await;
-        put(&cluster.members[0], "saved").await;
+        cluster.members[0].put_eventually("saved").await;
         let of_kvorum = save(&cluster.members[0], "snapshot");
         stop_all(&mut cluster.members);
         let old = Member::start(&etcd, &[]).expect("etcd starts");
-        put(&old, "saved").await;
+        old.put_eventually("saved").await;
         let of_etcd = save(&old, "snapshot");
 
         let other_ids = &["--initial-cluster-token=other"][..];
@@ -406,7 +401,7 @@ fn a_restore_by_etcdctl_3_4_starts_with_the_members_that_it_was_given() {
             let founders = initial_cluster(&*members);
             members.iter().for_each(|member| restore_among(member, &founders, &etcdctl, snapshot, flags));
             start_all(members);
-            put(&members[0], "later").await;
+            members[0].put_eventually("later").await;
             stop_all(members);
 
             start_all(members);
@@ -422,7 +417,7 @@ fn a_restore_by_etcdctl_3_4_starts_with_the_members_that_it_was_given() {
 fn a_majority_that_a_forced_cluster_left_behind_does_not_serve_when_it_returns() {
     run(async {
         let mut cluster = start(&[]).await;
-        put(&cluster.members[0], "before").await;
+        cluster.members[0].put_eventually("before").await;
         cluster.members.iter_mut().for_each(Member::kill);
         let [forced, first, second] = &mut cluster.members[..] else { unreachable!("there are three") };
         forced.set_flags(vec![QUICK_ELECTIONS.to_owned(), "--force-new-cluster".to_owned()]);

@@ -61,11 +61,6 @@ fn assert_refused(member: &mut Member, text: &str) {
     assert!(changed.is_empty(), "a refused start has changed {changed:?}");
 }
 
-async fn put(member: &Member, key: &str) {
-    let request = kvorum_testkit::client::put(key, "value");
-    until("a put succeeds", async || member.client().try_put(request.clone()).await).await;
-}
-
 /// A cluster as kubeadm builds it: the flags of the first member name only itself. `copy` in that member's folder has
 /// its data from before the others joined.
 async fn grown_cluster(others: &Program) -> Cluster {
@@ -79,7 +74,7 @@ async fn grown_cluster(others: &Program) -> Cluster {
         let joined = cluster.join(others, true, 0).await;
         cluster.promote(joined, 0).await;
     }
-    put(&cluster.members[1], "key").await;
+    cluster.members[1].put_eventually("key").await;
     cluster
 }
 
@@ -93,7 +88,7 @@ async fn assert_ends_beside_its_cluster(member: &mut Member) {
 async fn the_first_member_returns_without_its_data(others: &Program) {
     let mut cluster = grown_cluster(others).await;
     lose_disk(&mut cluster.members[0]);
-    put(&cluster.members[1], "later").await;
+    cluster.members[1].put_eventually("later").await;
     assert_ends_beside_its_cluster(&mut cluster.members[0]).await;
 
     let first = &mut cluster.members[0];
@@ -101,7 +96,7 @@ async fn the_first_member_returns_without_its_data(others: &Program) {
     std::fs::rename(first.folder().join("copy"), data(first)).expect("the copy exists");
     assert_ends_beside_its_cluster(first).await;
     assert_refused(first, "data loss: this member");
-    put(&cluster.members[1], "the others serve").await;
+    cluster.members[1].put_eventually("the others serve").await;
 }
 
 #[test]
@@ -123,7 +118,7 @@ fn a_cluster_of_its_own_stops_when_the_real_one_returns_and_serves_again_only_if
         let [first, second, _] = &mut cluster.members[..] else { unreachable!("there are three") };
         lose_disk(first);
         first.restart().expect("nothing shows that the cluster exists");
-        put(first, "only here").await;
+        first.put_eventually("only here").await;
 
         second.launch().expect("it starts");
         assert_eq!(first.wait(), Ok(Some(1)));
@@ -205,7 +200,7 @@ fn a_founder_that_waits_for_all_does_not_believe_one_member_that_has_missed_its_
         lagging.wait_until_ready(LONG).expect("a majority serves");
         lagging.stop();
         late.restart().expect("it starts as the third founder");
-        put(&late, "key").await;
+        late.put_eventually("key").await;
         current.stop();
         lose_disk(&mut late);
 
@@ -226,7 +221,7 @@ fn founders_that_wait_for_all_do_not_replace_a_silent_member_that_has_the_data()
     run(async {
         let flags = [QUICK_ELECTIONS, "--wait-for-founders"];
         let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &flags).await;
-        put(&cluster.members[0], "key").await;
+        cluster.members[0].put_eventually("key").await;
         cluster.agree().await;
         let [survivor, empty @ ..] = &mut cluster.members[..] else { unreachable!("there are three") };
         survivor.stop();
@@ -255,7 +250,7 @@ fn founders_that_wait_for_all_do_not_replace_a_silent_member_that_has_the_data()
 fn empty_founders_take_the_data_of_a_restored_one() {
     run(async {
         let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[QUICK_ELECTIONS, "--wait-for-founders"]).await;
-        put(&cluster.members[0], "key").await;
+        cluster.members[0].put_eventually("key").await;
         let founders = initial_cluster(&cluster.members);
         let restored = &cluster.members[0];
         let snapshot = restored.folder().file("snapshot");
@@ -310,12 +305,12 @@ fn a_replaced_member_that_starts_with_its_old_flags_leaves_nothing_behind() {
         let clients = [cluster.client(0), cluster.client(1)];
         let removal = pb::MemberRemoveRequest { id };
         until("the member is removed", async || clients[0].cluster().member_remove(removal).await).await;
-        put(&cluster.members[1], "knows of the removal").await;
+        cluster.members[1].put_eventually("knows of the removal").await;
         assert_refused(&mut cluster.members[2], "has removed this member");
 
         let addition = pb::MemberAddRequest { peer_urls: vec![peer_url], is_learner: true };
         let added = until("a learner is added", async || clients[0].cluster().member_add(addition.clone()).await).await;
-        put(&cluster.members[1], "knows of the addition").await;
+        cluster.members[1].put_eventually("knows of the addition").await;
         assert_refused(&mut cluster.members[2], "--initial-cluster-state=existing");
 
         prepare_to_join(&mut cluster.members[2], &added.into_inner().members);
@@ -419,7 +414,7 @@ fn a_founder_that_starts_late_is_not_refused_by_the_archive_of_the_others() {
         let [early @ .., late] = &mut members;
         early.iter_mut().for_each(|member| member.launch().expect("it starts"));
         early.iter_mut().for_each(|member| _ = member.wait_until_ready(LONG).expect("a majority begins"));
-        put(&early[0], "key").await;
+        early[0].put_eventually("key").await;
         until("the archive has the key", async || {
             let archived = early.iter().filter_map(|member| http::metric(member.url(), "kvorum_archive_revision"));
             archived.into_iter().any(|revision| revision >= 2.0).then_some(()).ok_or("not yet")
@@ -474,7 +469,7 @@ fn data_of_etcd_stay_as_they_are_unless_the_member_can_work_with_them() {
     run(async {
         let etcd = Program::new("etcd", &etcd);
         let mut cluster = Cluster::bootstrap(&[&etcd; 2], &[QUICK_ELECTIONS]).await;
-        put(&cluster.members[0], "key").await;
+        cluster.members[0].put_eventually("key").await;
         cluster.join(&etcd, true, 0).await;
         // A start counts the learners in the database, which etcd commits only every 100 ms, or to defragment it.
         cluster.client(0).maintenance().defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");

@@ -13,15 +13,12 @@ use kvorum_store::revision::Revision;
 use super::{ExchangeError, Exported};
 use crate::RealFileSystem;
 use crate::bolt::{BoltError, BoltFile, BoltWriter, Walk};
+use crate::lmdb::tests::put;
 use crate::lmdb::{LmdbBackend, LmdbOptions};
 use kvorum_store::Membership;
 
 fn open(folder: &Path) -> LmdbBackend {
     LmdbBackend::open(&folder.join("backend"), LmdbOptions::default()).unwrap()
-}
-
-fn put(bucket: Bucket, key: &[u8], value: &[u8]) -> Operation {
-    Operation::Put { bucket, key: key.into(), value: value.into() }
 }
 
 fn fill(backend: &LmdbBackend, mark: &str) {

@@ -13,16 +13,13 @@ use kvorum_store::backend::{Backend, Bucket, CommitBatch, Operation};
 use kvorum_store::revision::Revision;
 
 use super::Shrink;
+use crate::lmdb::tests::put;
 use crate::lmdb::{LmdbBackend, LmdbOptions, ReclaimStatus};
 
 const SLICE_BYTES: usize = 20_000;
 
 fn open(folder: &Path) -> Arc<LmdbBackend> {
     Arc::new(LmdbBackend::open(&folder.join("backend"), LmdbOptions::default()).unwrap())
-}
-
-fn put(bucket: Bucket, key: &[u8], value: &[u8]) -> Operation {
-    Operation::Put { bucket, key: key.into(), value: value.into() }
 }
 
 /// A key that is longer than LMDB allows.

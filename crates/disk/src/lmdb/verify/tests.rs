@@ -15,6 +15,7 @@ use kvorum_store::revision::Revision;
 use super::*;
 use crate::bolt::Walk;
 use crate::format::DataFormat;
+use crate::lmdb::tests::put;
 use crate::lmdb::{DATA_FILE, ExamineError, Generation, LmdbBackend, LmdbOptions, Records, Scrubbed, Shrink};
 
 const BLOCK_BYTES: usize = 4096;
@@ -28,10 +29,6 @@ fn commit(backend: &dyn Backend, operations: Vec<Operation>) {
 
 fn append(main: i64, value: &[u8]) -> Operation {
     Operation::AppendRevision { revision: Revision::new(main, 0), tombstone: false, value: value.into() }
-}
-
-fn put(bucket: Bucket, key: &[u8], value: &[u8]) -> Operation {
-    Operation::Put { bucket, key: key.into(), value: value.into() }
 }
 
 /// Appends revisions, removes earlier ones, and replaces and deletes records of all other buckets.

@@ -88,7 +88,7 @@ async fn round(trouble: Trouble, mut random: Random) -> (Duration, bool) {
         }
     }
     if trouble != Trouble::None && random.chance(70) {
-        let revision = put(&cluster.members[0], "recovered").await;
+        let revision = cluster.members[0].put_eventually("recovered").await;
         until_value(
             "the archive has caught up",
             || cluster.members.iter().map(archived).max(),

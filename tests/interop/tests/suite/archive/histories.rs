@@ -23,12 +23,12 @@ fn stops_kills_and_defragmentations_leave_one_complete_timeline() {
         member.client().fill(200, 150, 100, 70).await;
         put_and_archive(&member, "before the defragmentation").await;
         member.client().maintenance().defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
-        put(&member, "before the kill").await;
+        member.put_eventually("before the kill").await;
         member.kill();
         member.restart().expect("the member starts");
         put_and_archive(&member, "after the kill").await;
 
-        put(&member, "just before the stop").await;
+        member.put_eventually("just before the stop").await;
         let expected = keys(&member.client(), 0).await;
         member.stop();
         assert_eq!(keys(&store.restore(&[]).client(), 0).await, expected);
@@ -120,7 +120,7 @@ fn restores_copies_and_forced_clusters_begin_timelines_and_leave_the_old_one() {
             member.restart().expect("the member starts");
             // Its index and revision pass those of every timeline before it sees the archive.
             for key in 0..20 * (number + 1) {
-                put(&member, &format!("{origin} {key}")).await;
+                member.put_eventually(&format!("{origin} {key}")).await;
             }
             store.set_reachable(true);
             put_and_archive(&member, origin).await;
@@ -140,9 +140,9 @@ fn entries_that_are_applied_again_get_no_earlier_time() {
         let mut member = start(&[&store.flag(), "--backend-batch-interval=1h"]);
         put_and_archive(&member, "archived").await;
         store.set_reachable(false);
-        put(&member, "before").await;
+        member.put_eventually("before").await;
         let between = SystemTime::now();
-        put(&member, "after").await;
+        member.put_eventually("after").await;
         member.signal(Signal::KILL);
         member.wait().expect("the member ends");
         store.set_reachable(true);

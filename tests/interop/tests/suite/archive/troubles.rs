@@ -23,8 +23,8 @@ fn an_outage_and_the_gap_after_it_are_reported() {
         let mut member = start(&[&store.flag()]);
         put_and_archive(&member, "archived").await;
         store.set_reachable(false);
-        put(&member, "overwritten").await;
-        let revision = put(&member, "overwritten").await;
+        member.put_eventually("overwritten").await;
+        let revision = member.put_eventually("overwritten").await;
         member.client().compact(revision, true).await.expect("a compaction");
         member.stop();
         member.restart().expect("the member starts without its store");
@@ -54,7 +54,7 @@ fn more_changes_than_memory_holds_are_taken_from_the_database() {
         put_and_archive(&member, "archived").await;
         store.set_reachable(false);
         // The archiver must be stuck first, or it takes some of the large entries with it.
-        put(&member, "stuck").await;
+        member.put_eventually("stuck").await;
         member.until_logged(FAILURE).await;
         for number in 0..70 {
             member.client().put("large", vec![number; 1 << 20]).await;
@@ -79,7 +79,7 @@ fn a_folder_that_hangs_delays_neither_writes_nor_a_stop() {
         member.restart().expect("the member starts");
         put_and_archive(&member, "archived").await;
         disk.stall("/volume/archive/");
-        put(&member, "stuck").await;
+        member.put_eventually("stuck").await;
         eventually(|| disk.has_stalled_sync()).await;
         member.client().fill(200, 150, 100, 70).await;
         member.client().maintenance().defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
@@ -113,7 +113,7 @@ fn folders_that_are_not_shared_are_reported_and_each_is_right() {
             stores[leader].assert_restores(&[], &cluster.members[leader]).await;
         }
         // The third member shares the leader's folder.
-        let revision = put(&cluster.members[2], "last").await;
+        let revision = cluster.members[2].put_eventually("last").await;
         until_value("the archive has the put", || archived(&cluster.members[2]), |archived| *archived == revision)
             .await;
         assert_eq!(metric(&cluster.members[2], "kvorum_archive_lag_seconds"), 0);
