@@ -265,7 +265,7 @@ async fn namespaces(world: World) {
 /// Runs the example programs. `members` also prints ids in decimal, as clientv3 does.
 #[test]
 fn examples() {
-    let member = kvorum_testkit::embed::Member::start();
+    let member = kvorum_embedded::Member::start();
     let run = |example: &str| {
         kvorum_testkit::tools::run(std::process::Command::new(example).arg(member.client_url())).unwrap()
     };

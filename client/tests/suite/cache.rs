@@ -269,7 +269,7 @@ async fn behind_a_grpc_proxy(mut server: Restorable) {
 
 #[test]
 fn a_cache_ends_with_its_runtime() {
-    let member = kvorum_testkit::embed::Member::start();
+    let member = kvorum_embedded::Member::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let cache = runtime.block_on(async {
         let client = Client::connect_with(crate::restorable::config(&member.client_url())).await.unwrap();
@@ -282,7 +282,7 @@ fn a_cache_ends_with_its_runtime() {
 
 #[test]
 fn the_example_runs() {
-    let member = kvorum_testkit::embed::Member::start();
+    let member = kvorum_embedded::Member::start();
     let mut example = std::process::Command::new(env!("CARGO_BIN_EXE_example-cache"));
     let output = kvorum_testkit::tools::run(example.arg(member.client_url())).unwrap();
     assert!(output.contains("example/ports/web: [80, 443]") && output.contains("skipped: "), "{output}");

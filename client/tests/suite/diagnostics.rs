@@ -3,7 +3,7 @@
 use kvorum_client::diagnostics::{ActivityRequest, Period, SlowRequestsRequest, Stage, StageTime, Usage};
 use kvorum_client::{Client, Config, ErrorKind, EtcdError};
 use kvorum_testkit::process::{Cluster, Member, Program};
-use kvorum_testkit::{embed, tools};
+use kvorum_testkit::tools;
 
 use crate::auth::enable;
 use crate::world::soon;
@@ -44,7 +44,7 @@ fn time_in(stage: Stage, stages: &[StageTime]) -> u64 {
 
 #[tokio::test]
 async fn a_member_knows_who_uses_it_for_what_and_where_the_time_goes() {
-    let member = embed::Member::start();
+    let member = kvorum_embedded::Member::start();
     let address = member.client_url();
     enable(&Client::connect(&address).await.unwrap()).await;
     let login = async |name: &str| {

@@ -11,7 +11,7 @@ fn run<F>(example: impl FnOnce(Client) -> F)
 where
     F: Future<Output = Result<(), Box<dyn std::error::Error>>>,
 {
-    let member = kvorum_testkit::embed::Member::start();
+    let member = kvorum_embedded::Member::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime starts");
     let outcome = runtime.block_on(async { example(Client::connect([member.client_url()]).await?).await });
     outcome.expect("the example works");

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use kvorum_client::{Client, Compare, Config, Error, ErrorKind, EtcdError, LeaseEnd, Put, WatchError};
-use kvorum_testkit::embed::Member;
+use kvorum_embedded::Member;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::auth::enable;

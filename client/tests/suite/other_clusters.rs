@@ -1,7 +1,7 @@
 //! Endpoints of two clusters in one list: the client uses one cluster, or reports that it cannot choose.
 
 use kvorum_client::{Client, Code, Config, Connection, KeyValueExt, WatchError};
-use kvorum_testkit::embed::Member;
+use kvorum_embedded::Member;
 
 use crate::world::{Proxy, soon};
 

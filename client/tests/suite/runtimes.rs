@@ -9,7 +9,7 @@ use kvorum_client::recipes::mutex::Mutex;
 use kvorum_client::recipes::recovery::RecoveringSession;
 use kvorum_client::recipes::session::Session;
 use kvorum_client::{Client, Config, LeaseEnd};
-use kvorum_testkit::embed::Member;
+use kvorum_embedded::Member;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::recipes::tampering::until_keys;

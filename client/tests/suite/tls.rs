@@ -9,12 +9,12 @@ use kvorum_client::transport::Http2;
 use kvorum_client::{Client, Code, Config, Connection, ErrorKind, EtcdError, Permission, Tls};
 use kvorum_testkit::certificates::{Authority, CertificateSpec, write, write_pair};
 use kvorum_testkit::wait::until;
-use kvorum_testkit::{Folder, embed, process, tools};
+use kvorum_testkit::{Folder, process, tools};
 
 use crate::world::LONG;
 
 enum Server {
-    Kvorum(#[allow(dead_code)] Box<embed::Member>),
+    Kvorum(#[allow(dead_code)] Box<kvorum_embedded::Member>),
     Etcd(#[allow(dead_code)] Box<process::Member>),
 }
 
@@ -51,7 +51,7 @@ impl Secured {
                 (Server::Etcd(member.into()), url)
             }
             None => {
-                let member = embed::Member::start_with_flags(&flags);
+                let member = kvorum_embedded::Member::start_with_flags(&flags);
                 let url = member.client_url();
                 (Server::Kvorum(member.into()), url)
             }
@@ -215,7 +215,7 @@ async fn files_are_read_again_for_every_connection() {
 /// `openssl req -x509` creates a CA certificate. Go's clients accept it as a server's certificate if it is trusted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_server_may_be_trusted_by_its_own_certificate() {
-    let member = embed::Member::start_with_flags(&["--auto-tls"]);
+    let member = kvorum_embedded::Member::start_with_flags(&["--auto-tls"]);
     let own = member.data_dir().join("fixtures/client/cert.pem");
     let config = |url: String, tls: Tls| Config::new([url]).dial_timeout(LONG).tls(tls).unwrap();
     let url = member.client_url();

@@ -2,7 +2,7 @@
 //! uses free ports and temporary folders, and ends with the test.
 
 use kvorum_client::{Client, Config};
-use kvorum_testkit::{embed, process, tools};
+use kvorum_testkit::{process, tools};
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ const FAST_PASSWORD_HASHING: &str = "--bcrypt-cost=4";
 const QUICK_FLAGS: &[&str] = &["--heartbeat-interval=20", "--election-timeout=200", FAST_PASSWORD_HASHING];
 
 enum Server {
-    Embedded(Box<embed::Member>),
+    Embedded(Box<kvorum_embedded::Member>),
     Process(Box<process::Member>),
 }
 
@@ -53,7 +53,7 @@ impl World {
         let server = match kind {
             Kind::Kvorum => {
                 let flags = [&[FAST_PASSWORD_HASHING], flags].concat();
-                Server::Embedded(Box::new(embed::Member::start_with_flags(&flags)))
+                Server::Embedded(Box::new(kvorum_embedded::Member::start_with_flags(&flags)))
             }
             Kind::Etcd37 | Kind::Installed => {
                 let installed = kind == Kind::Installed;

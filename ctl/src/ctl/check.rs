@@ -399,7 +399,7 @@ mod tests {
     /// Runs the whole `check perf`, for 300 ms instead of a minute.
     #[test]
     fn check_perf_measures_a_member_and_cleans_up() {
-        let member = kvorum_testkit::embed::Member::start();
+        let member = kvorum_embedded::Member::start();
         let mut parsed = Parsed::default();
         for (flag, value) in [(&ENDPOINTS, &*member.client_url()), (&AUTO_COMPACT, "true"), (&AUTO_DEFRAG, "true")] {
             parsed.set(flag, value).expect("valid value");

@@ -5,9 +5,9 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use kvorum_embedded::Member;
 use kvorum_testkit::Folder;
 use kvorum_testkit::command::{Outcome, finish, kvorumctl};
-use kvorum_testkit::embed::Member;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Much longer than any output takes. A command that reaches it hangs.

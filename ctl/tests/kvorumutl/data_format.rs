@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use crate::support::{kvorumutl, run, save, succeed, text};
 use kvorum_testkit::process::Member;
-use kvorum_testkit::{Folder, embed, tools};
+use kvorum_testkit::{Folder, tools};
 
 /// The record in a database, without its value.
 const RECORD: &[u8] = b"kvorum-data-format";
@@ -64,8 +64,9 @@ fn assert_all_refuse(member: &mut Member, cause: &str) {
     member.restart().expect_err("the member must not start");
     assert!(member.log()[log_before..].contains(cause), "{}", member.log());
     assert_refusal(&tools::kvorum(), &["--check", "--data-dir", text(&data)], cause);
-    let refusal =
-        embed::Member::prepare(|config| config.files.data_dir.clone_from(&data)).begin().expect_err("refused");
+    let refusal = kvorum_embedded::Member::prepare(|config| config.files.data_dir.clone_from(&data))
+        .begin()
+        .expect_err("refused");
     assert!(refusal.to_string().contains(cause), "{refusal}");
     for command in
         [&["defrag"][..], &["migrate", "--target-version=3.6", "--force"], &["export", "--to", text(&target)]]

@@ -3,7 +3,7 @@
 
 use std::io::Read;
 
-use kvorum_testkit::embed::Member;
+use kvorum_embedded::Member;
 
 use crate::frames::{Client, GOAWAY, RST_STREAM};
 use crate::{CONTENT_TYPE, expect_status, first_request, request};

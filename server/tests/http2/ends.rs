@@ -1,6 +1,6 @@
 //! How requests end: late or surplus data frames.
 
-use kvorum_testkit::embed::Member;
+use kvorum_embedded::Member;
 
 use crate::frames::{Client, DATA, END_HEADERS, END_STREAM, HEADERS};
 use crate::{expect_status, first_request};

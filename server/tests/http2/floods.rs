@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kvorum_config::{BufferLimits, Config, ConnectionLimits};
+use kvorum_embedded::Member;
 use kvorum_server::start::Running;
-use kvorum_testkit::embed::Member;
 
 use crate::frames::{
     CONTINUATION, Client, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, PING, PRIORITY, RST_STREAM, SETTINGS,

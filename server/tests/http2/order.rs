@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::etcdserverpb::{PutRequest, PutResponse, WatchCreateRequest, WatchRequest, WatchResponse};
-use kvorum_testkit::embed::Member;
+use kvorum_embedded::Member;
 use prost::Message;
 
 use crate::frames::{Client, DATA, END_HEADERS, END_STREAM, HEADERS, frame};

@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use kvorum_config::{Config, ConnectionLimits};
+use kvorum_embedded::Member;
 use kvorum_server::start::Running;
-use kvorum_testkit::embed::Member;
 
 use crate::frames::Client;
 use crate::{expect_status, first_request, request};

@@ -4,8 +4,8 @@
 
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
+use kvorum_embedded::Member;
 use kvorum_server::member::core::Waiter;
-use kvorum_testkit::embed::Member;
 use tokio::sync::oneshot;
 
 /// Proposals that a failed member does not answer once returned to the connection thread, which retried them forever.

@@ -271,7 +271,7 @@ async fn watch_by_web_socket(url: &str) -> WebSocketStream<Box<dyn Socket>> {
 #[test]
 fn a_long_response_to_a_web_socket_comes_in_pieces() {
     run(async {
-        let member = kvorum_testkit::embed::Member::start();
+        let member = kvorum_embedded::Member::start();
         let mut socket = watch_by_web_socket(&member.client_url()).await;
         socket.send(WebMessage::text(r#"{"create_request":{"key":"YQ=="}}"#)).await.expect("it is sent");
         socket.next().await.expect("a confirmation").expect("a message");
@@ -360,7 +360,7 @@ fn unread_replies_of_every_kind() {
     run(async {
         let url = format!("https://{}", free_address());
         let flags = [&format!("--listen-client-urls=http://127.0.0.1:0,{url}"), "--auto-tls"];
-        let mut member = kvorum_testkit::embed::Member::prepare_with_flags(&flags).expect("valid flags");
+        let mut member = kvorum_embedded::Member::prepare_with_flags(&flags).expect("valid flags");
         member.config.requests.connection_limits.held.connection_bytes = 1_000_000;
         member.restart();
         for key in ["a", "b", "c"] {
@@ -403,7 +403,7 @@ fn unread_replies_of_every_kind() {
 fn values_count_while_they_are_collected_for_a_sort() {
     run(async {
         let flags = ["--value-budget-bytes=0", "--connection-threads=1"];
-        let mut member = kvorum_testkit::embed::Member::prepare_with_flags(&flags).expect("valid flags");
+        let mut member = kvorum_embedded::Member::prepare_with_flags(&flags).expect("valid flags");
         member.restart();
         member.client().put("large", vec![0; 1_100_000]).await;
         member.stop();
@@ -469,7 +469,7 @@ fn a_long_reply_is_not_sent_beyond_its_deadline() {
 #[test]
 fn unread_keys_of_a_lease() {
     run(async {
-        let mut member = kvorum_testkit::embed::Member::prepare_with_flags(&[] as &[&str]).expect("valid flags");
+        let mut member = kvorum_embedded::Member::prepare_with_flags(&[] as &[&str]).expect("valid flags");
         member.config.requests.connection_limits.held.connection_bytes = 1_000_000;
         member.restart();
         let lease = member.client().grant(600).await;

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_config::{self as config, Command, Failure};
+use kvorum_embedded::{Cluster, Member};
 use kvorum_net::trust::AcceptAnyCertificate;
 use kvorum_testkit::Folder;
 use kvorum_testkit::certificates::{Authority, CertificateSpec, Issued, write, write_pair};
-use kvorum_testkit::embed::{Cluster, Member};
 use kvorum_testkit::ports::free_port;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

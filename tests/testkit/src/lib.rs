@@ -1,25 +1,13 @@
 //! Members and clusters for tests, and what they need: free ports, certificates, temporary folders, programs, helpers
 //! that wait.
 //!
-//! A member inside the test's process, and a client (feature `embed`):
-//!
-//! ```
-//! # #[cfg(feature = "embed")]
-//! # kvorum_testkit::run(async {
-//! let member = kvorum_testkit::embed::Member::start();
-//! let client = member.client();
-//! client.put("greeting", "hello").await;
-//! assert_eq!(client.get("greeting").await.as_deref(), Some("hello"));
-//! # });
-//! ```
-//!
-//! `embed::Cluster::start(3)` starts three members. [`process::Member`] and [`process::Cluster`] do the same with
-//! processes, of any program that takes etcd's flags: they can be killed, and the test need not link the server.
+//! [`process::Member`] and [`process::Cluster`] start processes of any program that takes etcd's flags. The crate
+//! `kvorum_embedded` has members inside the test's own process.
 //!
 //! Dropping a value stops its members and removes its folders. After a failure folders are kept and their paths
 //! printed. Nothing here judges a server; the tests do.
 //!
-//! Modules in reading order: [`embed`] and [`process`] start members, [`client`], [`http`](mod@http) and [`command`]
+//! Modules in reading order: [`process`] starts members, [`client`], [`http`](mod@http) and [`command`]
 //! send requests to them, [`wait`] waits for results,
 //! [`folder`], [`ports`], [`certificates`], [`name_server`] and [`s3`] provide what members need, [`tools`] finds
 //! programs. [`slow_disk`] and [`network`] delay or stall the syncs and the peer traffic of processes; [`profile`] has
@@ -34,8 +22,6 @@ pub mod certificates;
 pub mod client;
 pub mod command;
 pub mod damage;
-#[cfg(feature = "embed")]
-pub mod embed;
 pub mod folder;
 pub mod frames;
 pub mod http;

@@ -53,7 +53,7 @@ pub fn free_url() -> String {
 }
 
 /// `url`, changed to https if these flags include a certificate for clients.
-pub(crate) fn client_url<'a>(url: &str, mut flags: impl Iterator<Item = &'a str>) -> String {
+pub fn client_url<'a>(url: &str, mut flags: impl Iterator<Item = &'a str>) -> String {
     secured(
         url,
         flags.any(|flag| flag.starts_with("--cert-file") || flag == "--auto-tls" || flag.starts_with("--certs-dir")),
@@ -61,7 +61,7 @@ pub(crate) fn client_url<'a>(url: &str, mut flags: impl Iterator<Item = &'a str>
 }
 
 /// `url`, changed to https if these flags include a certificate for peers.
-pub(crate) fn peer_url<'a>(url: &str, mut flags: impl Iterator<Item = &'a str>) -> String {
+pub fn peer_url<'a>(url: &str, mut flags: impl Iterator<Item = &'a str>) -> String {
     secured(
         url,
         flags.any(|flag| {

@@ -126,7 +126,7 @@ async fn a_session_returns_after_an_outage(world: World) {
 
 #[test]
 fn the_example_runs() {
-    let member = kvorum_testkit::embed::Member::start();
+    let member = kvorum_embedded::Member::start();
     let mut example = std::process::Command::new(env!("CARGO_BIN_EXE_example-recipes"));
     let output = kvorum_testkit::tools::run(example.arg(member.client_url())).unwrap();
     for expected in ["done: urgent", "done: routine", "lock lost: ", "session lost: number 2", "swapped"] {

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use kvorum_testkit::embed::stop;
+use kvorum_embedded::stop;
 
 use super::auth::{Users, with_token};
 use super::raw::http1;

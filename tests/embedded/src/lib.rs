@@ -1,4 +1,17 @@
-//! Members inside the test's process. A test can inspect their internals and change settings that have no flag.
+//! Members inside the test's own process. A test can inspect their internals and change settings that have no flag.
+//!
+//! They are not in `kvorum_testkit`, so that other tests neither link the server nor are built again when it changes.
+//!
+//! ```
+//! # kvorum_testkit::run(async {
+//! let member = kvorum_embedded::Member::start();
+//! let client = member.client();
+//! client.put("greeting", "hello").await;
+//! assert_eq!(client.get("greeting").await.as_deref(), Some("hello"));
+//! # });
+//! ```
+//!
+//! `Cluster::start(3)` starts three members.
 
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
@@ -8,11 +21,10 @@ use std::time::{Duration, Instant};
 use kvorum_base::urls::Url;
 use kvorum_config::{self as config, ClusterState, Command, Config};
 use kvorum_server::start::{Running, StartError, launch};
-
-use crate::Folder;
-use crate::client::{Client, Fingerprint};
-use crate::ports::{self, free_url};
-use crate::wait::{LONG, POLL_INTERVAL, until};
+use kvorum_testkit::Folder;
+use kvorum_testkit::client::{Client, Fingerprint};
+use kvorum_testkit::ports::{self, free_url};
+use kvorum_testkit::wait::{LONG, POLL_INTERVAL, until};
 
 /// A member with its folder. Dereferences to [`Running`]. Stops when dropped.
 pub struct Member {
