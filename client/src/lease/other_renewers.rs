@@ -53,6 +53,9 @@ const ROUND_TRIP_DIVISOR: u32 = 7;
 /// The TTL divided by this number allows for late timers and slow reads.
 const TOLERANCE_DIVISOR: u32 = 100;
 
+/// The next renewal waits for a late read for at most the TTL divided by this number, since the link may have stalled.
+const READ_LEAD_DIVISOR: u32 = 20;
+
 /// A server's clock may be slower than ours by one part in this number. NTP changes a clock's rate by half of that.
 const CLOCK_ERROR_DIVISOR: u32 = 1_000;
 
@@ -168,24 +171,28 @@ impl OtherRenewers {
         let length_max = (renewal_due_max - tolerance).saturating_duration_since(start);
 
         let unseen = round_trip + ttl / CLOCK_ERROR_DIVISOR;
-        let spread_wanted = (ttl / 3).saturating_sub(SAMPLE_MIN).max(ttl / SPREAD_DIVISOR);
-        let spread = spread_wanted.max(SPREAD_ROUND_TRIPS * unseen).min(length_max.saturating_sub(SAMPLE_MIN));
+        let spread_min = (ttl / 3).saturating_sub(SAMPLE_MIN).max(ttl / SPREAD_DIVISOR);
+        let spread_max = spread_min.max(SPREAD_ROUND_TRIPS * unseen).min(length_max.saturating_sub(SAMPLE_MIN));
         let silence = self.findings.borrow().silence;
-        if round_trip > ttl / ROUND_TRIP_DIVISOR || unseen >= spread.mul_f64(UNSEEN_SHARE_MAX) {
+        if round_trip > ttl / ROUND_TRIP_DIVISOR || unseen >= spread_max.mul_f64(UNSEEN_SHARE_MAX) {
             // The silence has a gap. But the earlier samples still speak against a process that is in step with us.
             let silence = Silence { time: Duration::ZERO, ..silence };
             self.findings.send_replace(Findings { silence, absent_until: None });
             return None;
         }
 
+        // Long samples leave the lease less time to outlast a stall. Beside a running holder, which renews within half
+        // a TTL, they would go on for as long as the call waits.
+        let spread = if silence.time > ttl / 2 { spread_max } else { spread_min.min(spread_max) };
         let is_last = silence.time >= ttl + ttl / 2 && silence.in_step_chance <= IN_STEP_CHANCE_MAX;
         let length = if is_last { ttl / 2 + LAST_SAMPLE_EXCESS } else { SAMPLE_MIN + jittered_by(spread / 2, 1.0) };
 
         // Two random lengths differ by less than the share `x` of their spread with the chance 1 - (1 - x)².
-        let in_step_chance = 1.0 - (1.0 - unseen.div_duration_f64(spread)).powi(2);
+        let in_step_chance = 1.0 - (1.0 - unseen.div_duration_f64(spread).min(1.0)).powi(2);
 
         let end = start + length.min(length_max);
-        let renewal_due = (end + 2 * (round_trip + tolerance)).min(renewal_due_max);
+        let read_lead = (2 * (round_trip + tolerance)).min(ttl / READ_LEAD_DIVISOR);
+        let renewal_due = (end + read_lead).min(renewal_due_max);
         let (id, raft_term) = (LeaseId(renewal.response.id), renewal.response.header().raft_term);
         Some(Sample { id, ttl, raft_term, start, end, is_last, in_step_chance, renewal_due })
     }

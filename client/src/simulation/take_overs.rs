@@ -105,6 +105,24 @@ fn a_far_program_gets_its_lock_once_the_holder_has_died() {
 }
 
 #[test]
+fn a_far_program_that_waits_for_a_running_holder_outlasts_stalls() {
+    for_each_seed(async || {
+        let (ttl, round_trip, stall) = (5 * SECOND, SECOND * 6 / 10, SECOND * 3 / 2);
+        let crash = Crash::with_ttl(ttl);
+        crash.cluster.state().renewal_time = round_trip;
+        crash.leave("name/");
+        let session = crash.restart().await;
+        let mut pass = pin!(Recipe::Lock.pass(&session));
+        for renewal_time in [round_trip, round_trip + stall].repeat(4) {
+            crash.cluster.state().renewal_time = renewal_time;
+            let time = if renewal_time == round_trip { 2 * ttl } else { SECOND };
+            assert_waits_beside_renewer(&crash, SECOND, time, &mut pass).await;
+        }
+        assert!(!session.is_lost());
+    });
+}
+
+#[test]
 fn two_far_processes_that_both_take_samples_notice_each_other() {
     for_each_seed(async || {
         for (crash, ttl) in far_crashes() {
