@@ -114,7 +114,8 @@ pub fn disarming_limit(limit_bytes: u64) -> u64 {
 /// The largest key prefixes, for `kvorumctl why`. Empty unless a quarter of the quota is used, the member warns that
 /// the quota may run out, or an alarm is active.
 ///
-/// The shares are those of the database. They do not tell which keys fill the index, so a full index has none.
+/// The shares are those of the database. They do not tell which keys fill the index, so a full index has none. Nor
+/// has a database of which leases or users take most.
 pub async fn largest_prefixes(core: &Core) -> Vec<PrefixShare> {
     let is_low = (core.records.outlook.measured.lock().reserves.iter())
         .any(|one| one.kind() == reserve::Kind::Quota && reserves::severity(one).is_some());
@@ -127,12 +128,21 @@ pub async fn largest_prefixes(core: &Core) -> Vec<PrefixShare> {
     let reader = core.reader.clone();
     let finding = tokio::time::timeout(PREFIXES_TIME_MAX, tokio::task::spawn_blocking(move || reader.space_use()));
     let Ok(Ok(used)) = finding.await else { return Vec::new() };
-    let share = |part: &PrefixUse| PrefixShare { prefix: part.prefix.to_vec().into(), percent: percent(part, &used) };
-    used.largest.iter().map(share).collect()
+    shares(&used, core.backend.in_use_bytes())
 }
 
-fn percent(part: &PrefixUse, used: &SpaceUse) -> u32 {
-    u32::try_from(part.bytes.saturating_mul(100) / used.total_bytes.max(1)).unwrap_or(100)
+fn shares(keys: &SpaceUse, in_use_bytes: u64) -> Vec<PrefixShare> {
+    if keys.total_bytes < in_use_bytes / 2 {
+        return Vec::new();
+    }
+
+    // The estimate for the keys includes writes that the database has yet to commit.
+    let all_bytes = keys.total_bytes.max(in_use_bytes).max(1);
+    let percent = |part: &PrefixUse| u32::try_from(part.bytes.saturating_mul(100) / all_bytes).unwrap_or(100);
+    keys.largest
+        .iter()
+        .map(|part| PrefixShare { prefix: part.prefix.to_vec().into(), percent: percent(part) })
+        .collect()
 }
 
 /// Keeps the largest prefixes for `Status`, and logs them once for each alarm.
@@ -146,7 +156,7 @@ async fn update_largest_prefixes(core: &Core) {
             index_memory_bytes = core.budget.index_bytes(),
             index_memory_limit_bytes = core.budget.index_max(),
             largest_prefixes = text,
-            "database space exceeded: delete keys and compact, above all what is under largest-prefixes"
+            "database space exceeded: delete keys and compact, or revoke leases; `kvorumctl why` has the details"
         );
     }
     core.quota_alarm.set_largest_prefixes(Some(text));
