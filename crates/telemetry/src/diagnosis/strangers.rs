@@ -85,7 +85,8 @@ fn restarting_after_removal(cluster: &Cluster) -> Option<Finding> {
     ))
 }
 
-/// Former members that call one which was forced into a new cluster are told that they were removed, and stop.
+/// Former members that call one which was forced into a new cluster are told that they were removed. They stop,
+/// unless they have later writes of clients.
 fn forced(cluster: &Cluster, member: &Member) -> Finding {
     let Member { name, report, .. } = member;
     let remedy = catalog::entry(Cause::ForcedNewCluster).remedy;
@@ -96,12 +97,13 @@ fn forced(cluster: &Cluster, member: &Member) -> Finding {
         return Finding::notice(Cause::ForcedNewCluster, member.subject(), summary).with_advice(advice);
     }
     let summary = format!(
-        "{name} was started with --force-new-cluster while {} of its former members still ran. They were told that \
-         they are removed, and stop. Writes that only they have are missing here.",
+        "{name} was started with --force-new-cluster while {} of its former members still ran. Writes that only they \
+         have are missing here. Those with such writes may keep running as a second cluster (split brain).",
         report.removed_callers
     );
     let advice = format!(
-        "Keep their data directories, and find out which side has the newer data before clients write more. {remedy}"
+        "Check whether they still run. Keep their data directories, and find out which side has the newer data before \
+         clients write more. {remedy}"
     );
     Finding::critical(Cause::ForcedNewCluster, member.subject(), summary).with_advice(advice)
 }
