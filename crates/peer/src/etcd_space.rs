@@ -13,6 +13,8 @@ use crate::questions::{PeerRequest, send_request};
 pub struct EtcdSpace {
     /// `None` if the member has no quota.
     pub quota_bytes: Option<u64>,
+    /// The size of all pages, which counts towards the quota.
+    pub file_bytes: u64,
     /// The size of the pages that are not free.
     pub in_use_bytes: u64,
     pub revision: i64,
@@ -34,6 +36,7 @@ fn parse(metrics: &str, member_id: MemberId) -> Option<EtcdSpace> {
     value(&format!("etcd_server_id{{server_id=\"{:x}\"}}", member_id.0))?;
     Some(EtcdSpace {
         quota_bytes: Some(value("etcd_server_quota_backend_bytes")? as u64).filter(|bytes| *bytes > 0),
+        file_bytes: value("etcd_mvcc_db_total_size_in_bytes")? as u64,
         in_use_bytes: value("etcd_mvcc_db_total_size_in_use_in_bytes")? as u64,
         revision: value("etcd_debugging_mvcc_current_revision")? as i64,
         finished_compactions: value("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count")? as u64,
@@ -48,10 +51,12 @@ mod tests {
     fn only_the_metrics_of_the_wanted_member_count() {
         let metrics = "etcd_debugging_mvcc_current_revision 7\n\
             etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count 2\n\
+            etcd_mvcc_db_total_size_in_bytes 2.048e+06\n\
             etcd_mvcc_db_total_size_in_use_in_bytes 1.6384e+06\n\
             etcd_server_id{server_id=\"a1\"} 1\n\
             etcd_server_quota_backend_bytes -1\n";
-        let expected = EtcdSpace { quota_bytes: None, in_use_bytes: 1_638_400, revision: 7, finished_compactions: 2 };
+        let (file_bytes, in_use_bytes) = (2_048_000, 1_638_400);
+        let expected = EtcdSpace { quota_bytes: None, file_bytes, in_use_bytes, revision: 7, finished_compactions: 2 };
         assert_eq!(parse(metrics, MemberId(0xa1)), Some(expected));
         assert_eq!(parse(metrics, MemberId(0xa2)), None);
     }

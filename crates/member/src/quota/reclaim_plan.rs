@@ -12,6 +12,10 @@ const HISTORY_PER_FREE_MAX: i128 = 3;
 /// A compaction must free at least the limit divided by this number (0.5 %), unless writes are waiting for room.
 const WORTHWHILE_PARTS: i128 = 200;
 
+/// etcd's figures are estimates, so it may have room although its live data seem to fill it. History may therefore
+/// always take its limit divided by this number (5 %). Giving up would let the history fill whatever room there is.
+const PAGES_HISTORY_PARTS: u64 = 20;
+
 /// One limit of one member, and how much of it is used.
 #[derive(Clone, Copy, Debug)]
 pub struct Room {
@@ -46,6 +50,15 @@ impl Room {
         self.blocks_writes && self.free_bytes() <= 0
     }
 
+    /// Raises etcd's limit as far as [`PAGES_HISTORY_PARTS`] needs.
+    fn with_room_for_history(self, reclaimable: &Reclaimable) -> Self {
+        let Resource::Pages(_) = self.resource else { return self };
+        let history_bytes = u64::try_from(self.gain(reclaimable.total())).unwrap_or(u64::MAX);
+        let live_bytes = self.used_bytes.saturating_sub(history_bytes);
+        let limit_min = live_bytes.saturating_add(self.limit_bytes / PAGES_HISTORY_PARTS);
+        Self { limit_bytes: self.limit_bytes.max(limit_min), ..self }
+    }
+
     /// Whether live data alone exceed the limit, so that no compaction helps.
     fn is_filled_by_live_data(&self, reclaimable: &Reclaimable) -> bool {
         self.gain(reclaimable.total()) + self.free_bytes() <= 0
@@ -75,7 +88,8 @@ impl Room {
 
 /// The revision to compact to; `None` if no room is needed, or if no compaction would let the blocked writes proceed.
 pub fn target(rooms: &[Room], reclaimable: &Reclaimable) -> Option<i64> {
-    let (hopeless, others): (Vec<&Room>, _) = rooms.iter().partition(|room| room.is_filled_by_live_data(reclaimable));
+    let rooms = rooms.iter().map(|room| room.with_room_for_history(reclaimable));
+    let (hopeless, others): (Vec<Room>, _) = rooms.partition(|room| room.is_filled_by_live_data(reclaimable));
     if hopeless.iter().any(|room| room.blocks_writes) {
         return None;
     }
@@ -146,6 +160,17 @@ mod tests {
         let index = Room { resource: Resource::IndexMemory, ..quota(110 * PERCENT) };
         assert_eq!(target(&[quota(80 * PERCENT)], &history), Some(30));
         assert_eq!(target(&[quota(80 * PERCENT), index], &history), None);
+    }
+
+    #[test]
+    fn an_etcd_that_looks_full_of_live_data_keeps_a_short_history() {
+        let etcd = |history: &Reclaimable| {
+            let used_bytes = 2 * (55 * PERCENT + history.total().database_bytes);
+            Room { resource: Resource::Pages(2.0), blocks_writes: false, ..quota(used_bytes) }
+        };
+        for (history, expected) in [(history(&[(18, PERCENT / 10)]), None), (history(&[(20, PERCENT / 10)]), Some(8))] {
+            assert_eq!(target(&[etcd(&history)], &history), expected);
+        }
     }
 
     #[test]

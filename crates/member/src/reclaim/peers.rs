@@ -127,7 +127,7 @@ impl Peer {
                 gauge.observe(&space, core.reader.record_bytes(), core.reader.compact_revision());
                 self.next = None;
                 self.answered_revision = Some(revision).filter(|revision| space.revision >= *revision);
-                (space.quota_bytes, gauge.scale)
+                (space.quota_bytes, gauge.scale())
             }
             None if self.gauge.is_none() && has_had_time => (core.config.store.quota_backend_bytes, ASSUMED_SCALE),
             None => return,
@@ -140,10 +140,17 @@ impl Peer {
 ///
 /// etcd frees its pages some time after this member has compacted. A reading from that time would look like a lack of
 /// room, and cause one compaction after another.
+///
+/// etcd cannot reuse a run of free pages for a larger value, so its file can grow while many pages are free. The size
+/// of the file shows that only when it grows: a file that is large from earlier times says nothing about today's data.
 #[derive(Default)]
 struct PageGauge {
-    /// 0 before the first reading that counts.
-    scale: f64,
+    /// The scale by the pages in use; 0 before the first reading that counts.
+    in_use_scale: f64,
+    /// The size of the file; 0 if it has not grown since the gauge began, or since it shrank.
+    grown_file_bytes: u64,
+    /// The most bytes of records that the file has held in that time.
+    record_bytes_peak: u64,
     last: Option<(EtcdSpace, i64)>,
     is_compacting: bool,
     /// The readings with new writes since etcd's last compaction ended.
@@ -153,7 +160,14 @@ struct PageGauge {
 impl PageGauge {
     /// `record_bytes` and `compact_revision` are this member's.
     fn observe(&mut self, space: &EtcdSpace, record_bytes: u64, compact_revision: i64) {
+        self.record_bytes_peak = self.record_bytes_peak.max(record_bytes);
         if let Some((last, last_compact_revision)) = self.last.replace((*space, compact_revision)) {
+            if space.file_bytes > last.file_bytes {
+                self.grown_file_bytes = space.file_bytes;
+            } else if space.file_bytes < last.file_bytes {
+                (self.grown_file_bytes, self.record_bytes_peak) = (0, record_bytes);
+            }
+
             let has_begun = compact_revision != last_compact_revision;
             let has_ended = space.finished_compactions != last.finished_compactions;
             self.is_compacting = (self.is_compacting || has_begun) && !has_ended;
@@ -165,10 +179,17 @@ impl PageGauge {
         }
 
         if compact_revision <= 0 || self.calm_readings >= SETTLING_READINGS {
-            let page_bytes = space.in_use_bytes.saturating_sub(EMPTY_FILE_BYTES);
-            self.scale = page_bytes as f64 / record_bytes.max(EMPTY_FILE_BYTES) as f64;
+            self.in_use_scale = scale_of(space.in_use_bytes, record_bytes);
         }
     }
+
+    fn scale(&self) -> f64 {
+        self.in_use_scale.max(scale_of(self.grown_file_bytes, self.record_bytes_peak))
+    }
+}
+
+fn scale_of(page_bytes: u64, record_bytes: u64) -> f64 {
+    page_bytes.saturating_sub(EMPTY_FILE_BYTES) as f64 / record_bytes.max(EMPTY_FILE_BYTES) as f64
 }
 
 #[cfg(test)]
@@ -180,9 +201,10 @@ mod tests {
         let mut gauge = PageGauge::default();
         let mut observe = |revision, finished_compactions, pages: u64, records: u64, compact_revision| {
             let in_use_bytes = EMPTY_FILE_BYTES + (pages << 20);
-            let space = EtcdSpace { quota_bytes: None, in_use_bytes, revision, finished_compactions };
+            let space =
+                EtcdSpace { quota_bytes: None, file_bytes: 1 << 30, in_use_bytes, revision, finished_compactions };
             gauge.observe(&space, records << 20, compact_revision);
-            gauge.scale
+            gauge.scale()
         };
         assert_eq!(observe(100, 0, 60, 40, -1), 1.5);
 
@@ -190,5 +212,20 @@ mod tests {
         assert!((101..110).all(|revision| observe(revision, 0, 60, 20, 50) == 1.5));
         assert!((0..10).all(|_| observe(110, 1, 60, 20, 50) == 1.5));
         assert_eq!([111, 112, 113].map(|revision| observe(revision, 1, 40, 20, 50)), [1.5, 1.5, 2.0]);
+    }
+
+    #[test]
+    fn the_size_of_etcds_file_counts_once_it_has_grown() {
+        let mut gauge = PageGauge::default();
+        let mut observe = |file: u64, records: u64| {
+            let [file_bytes, in_use_bytes] = [file, records].map(|size| EMPTY_FILE_BYTES + (size << 20));
+            let space = EtcdSpace { quota_bytes: None, file_bytes, in_use_bytes, revision: 1, finished_compactions: 0 };
+            gauge.observe(&space, records << 20, -1);
+            gauge.scale()
+        };
+        assert_eq!([observe(50, 10), observe(50, 30), observe(60, 40)], [1.0, 1.0, 1.5]);
+        assert_eq!(observe(70, 20), 1.75, "the file has grown for the records before a compaction");
+        assert_eq!(observe(70, 56), 1.25, "the same file holds more records");
+        assert_eq!(observe(20, 20), 1.0, "etcd was defragmented");
     }
 }

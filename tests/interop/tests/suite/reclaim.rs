@@ -88,17 +88,23 @@ async fn one_compaction_lasts_for_many_writes() {
     assert!(member.log().matches(COMPACTED).count() <= 20, "{}", member.log());
 }
 
-/// Overwrites a key with three times the quota of `other`, which does not reclaim. The first member has ample room.
-async fn outlast_quota_of(other: &Program) {
+/// A member that reclaims and has ample room, and `other`, which has the flag `quota` and does not reclaim.
+async fn cluster_with(other: &Program, quota: &str) -> Cluster {
     let mut cluster = Cluster::bootstrap(&[&Program::new("k", &tools::server_under_test()), other], &QUICK).await;
-    for (member, flag) in cluster.members.iter_mut().zip([RECLAIM, "--quota-backend-bytes=6000000"]) {
+    for (member, flag) in cluster.members.iter_mut().zip([RECLAIM, quota]) {
         member.stop();
         member.set_flags([&QUICK[..], &[flag]].concat().into_iter().map(Into::into).collect());
         member.restart().expect("it starts");
     }
 
+    cluster.members[0].put_eventually("a").await;
+    cluster
+}
+
+/// Overwrites a key with three times the quota of `other`.
+async fn outlast_quota_of(other: &Program) {
+    let cluster = cluster_with(other, "--quota-backend-bytes=6000000").await;
     let client = cluster.client(0);
-    until("the cluster takes writes", async || client.try_put(put("a", "1")).await).await;
     for _ in 0..180 {
         // In etcd, two of these values take two pages.
         let puts = (0..48).map(|number| pb::request_op::Request::RequestPut(put(&number.to_string(), [b'v'; 2_100])));
@@ -119,4 +125,38 @@ async fn a_member_reclaims_for_the_smaller_quota_of_another() {
 async fn a_member_reclaims_for_the_pages_of_etcd() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     outlast_quota_of(&Program::new("etcd", &etcd)).await;
+}
+
+/// With such values, etcd's file is a fifth larger than its pages in use.
+#[tokio::test]
+async fn a_member_reclaims_for_the_file_of_etcd() {
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let cluster = cluster_with(&Program::new("etcd", &etcd), "--quota-backend-bytes=32000000").await;
+    let client = cluster.client(0);
+    for number in 0..415 {
+        client.put(&format!("file/{number}"), [b'v'; 50_000]).await;
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    tokio::time::sleep(TIME_TO_DECIDE).await;
+
+    for _ in 0..300 {
+        client.put("hot", [b'v'; 50_000]).await;
+        // The other member is asked only twice a second.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert!(cluster.members[0].log().contains(COMPACTED));
+}
+
+#[tokio::test]
+async fn no_prefix_is_blamed_for_the_space_of_leases() {
+    let flags = [&QUICK[..], &["--quota-backend-bytes=100000"]].concat();
+    let member = Member::start(&tools::server_under_test(), &flags).expect("it starts");
+    let client = member.client();
+    for number in 0..100 {
+        client.put(&format!("/config/{number}"), "value").await;
+    }
+    while client.lease().lease_grant(pb::LeaseGrantRequest { ttl: 3_600, id: 0 }).await.is_ok() {}
+
+    member.until_logged("largest-prefixes").await;
+    assert!(!member.log().contains("/config/"), "{}", member.log());
 }
