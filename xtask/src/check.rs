@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::cargo::{self, has_subcommand, succeed};
-use crate::{book, circles, codegen, map, metrics, packages, pictures, readme, tests, width};
+use crate::{book, circles, codegen, installation, map, metrics, packages, pictures, readme, tests, width};
 
 /// Runs every step and stops at the first that fails.
 pub fn run() -> Result<(), String> {
@@ -22,6 +22,7 @@ pub fn lint() -> Result<(), String> {
     step("dependencies and layers", dependencies)?;
     step("published crates are complete", || packages::check(root))?;
     step("buckets and encryption can be left out", || packages::check_optional(root))?;
+    step("the server and the tools can share one build", || installation::check(root))?;
     step("no circles of modules", || circles::check(root))?;
     step("every metric is written", || metrics::check(root))?;
     step("format", || cargo(&["fmt", "--all", "--check"]))?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use crate::cargo::{cargo, output, workspace_root};
-use crate::{book, circles, map, metrics, packages, pictures, readme, width};
+use crate::{book, circles, installation, map, metrics, packages, pictures, readme, width};
 
 type Lint = fn(&Path) -> Result<(), String>;
 
@@ -83,6 +83,27 @@ fn stale_generated_code_is_found() {
     codegen::write_code(tree.root()).expect("the code is generated");
     tree.assert_finds(codegen::check, proto, ("old", "new"), "a.rs is stale");
     tree.assert_finds(codegen::check, "crates/api/src/generated/descriptors.rs", ("old", "new"), "descriptors.rs is");
+}
+
+#[test]
+fn a_library_that_an_installation_would_build_twice_is_found() {
+    let manifest = |name: &str, together: &str| {
+        format!(
+            "[package]\nname = '{name}'\n[features]\ntogether = [{together}]\n[dependencies]\n\
+             shared = {{ path = '../shared' }}\n"
+        )
+    };
+    let tree = Tree::new(&[
+        ("Cargo.toml", "[workspace]\nresolver = '2'\nmembers = ['ctl', 'server']\n"),
+        ("ctl/Cargo.toml", &manifest("kvorum-ctl", "'shared/more'")),
+        ("server/Cargo.toml", &manifest("kvorum-server", "'shared/more'")),
+        ("shared/Cargo.toml", "[package]\nname = 'shared'\n[features]\nmore = []\n"),
+        ("ctl/src/lib.rs", ""),
+        ("server/src/lib.rs", ""),
+        ("shared/src/lib.rs", ""),
+    ]);
+    output(cargo(&["generate-lockfile", "--offline"]).current_dir(tree.root())).expect("the workspace is valid");
+    tree.assert_finds(installation::check, "server/Cargo.toml", ("'shared/more'", ""), "kvorum-server builds shared");
 }
 
 #[test]

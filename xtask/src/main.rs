@@ -16,6 +16,7 @@ mod descriptors;
 #[cfg(feature = "dist")]
 mod dist;
 mod harness;
+mod installation;
 #[cfg(test)]
 mod lint_tests;
 mod map;
