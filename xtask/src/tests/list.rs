@@ -8,9 +8,9 @@ use serde_json::Value;
 
 use crate::cargo::{cargo, output, target_folder, workspace_root};
 
-/// The packages whose tests are all in [`Set::Extended`]. For the basic set alone they are not even built. They must
-/// enable no feature of a library that the other packages leave out, or each set would have its own build of that
-/// library.
+/// The packages whose tests are all in [`Set::Extended`]. For the basic set alone, their tests and programs are not
+/// built. They must enable no feature of a library that the other packages leave out, or each set would have its own
+/// build of that library.
 const EXTENDED_PACKAGES: [&str; 5] =
     ["kvorum-bench", "kvorum-fuzzing", "kvorum-history", "kvorum-interop", "kvorum-sim"];
 
