@@ -69,6 +69,32 @@ async fn a_leader_whose_disk_stalls_hands_over_and_loses_no_lease() {
     wait_for_write(&stage.cluster.client(LEADER)).await;
 }
 
+/// `etcdctl lock` holds a session of Go's `concurrency`, and exits when that session ends.
+#[tokio::test]
+async fn a_session_outlasts_a_stall_of_the_only_members_disk() {
+    let Some(etcdctl) = tools::or_skip(tools::released("etcdctl")) else { return };
+    let Some(stage) = Stage::start(1, &[]).await else { return };
+    let (client, ttl) = (stage.cluster.client(LEADER), Duration::from_secs(TTL_SECONDS.unsigned_abs()));
+    let mut lock = tokio::process::Command::new(etcdctl);
+    lock.args(["--endpoints", stage.cluster.members[LEADER].url(), "lock", &format!("--ttl={TTL_SECONDS}"), "lock"]);
+    let mut holder = lock.kill_on_drop(true).spawn().expect("etcdctl starts");
+    let lock_keys = async || {
+        let range = pb::RangeRequest { range_end: "lock0".into(), ..key_range("lock/") };
+        client.kv().range(range).await.expect("a read succeeds").into_inner().count
+    };
+    until("the lock is held", async || Some(lock_keys().await).filter(|count| *count == 1).ok_or("not yet")).await;
+
+    stage.disks[LEADER].stall(ALL_FILES);
+    keep_writing(client.clone());
+    tokio::time::sleep(3 * ttl).await;
+    assert!(stage.disks[LEADER].has_stalled_sync());
+    stage.disks[LEADER].resume();
+    wait_for_write(&client).await;
+
+    tokio::time::sleep(ttl / 2).await;
+    assert_eq!((holder.try_wait().expect("a child"), lock_keys().await), (None, 1), "the session has ended");
+}
+
 #[tokio::test]
 async fn a_lease_survives_round_trips_of_over_half_the_election_timeout() {
     let Some(stage) = Stage::start(3, &[QUICK_ELECTIONS]).await else { return };
