@@ -10,11 +10,12 @@
 //! 5. Apply the committed entries of the log, and connect to the other members. The only voter of a cluster elects
 //!    itself, and publishes its name and client URLs through the log.
 //! 6. Start the member's threads (`running`).
-//! 7. Wait until the member has caught up with the cluster (`kvorum_member::housekeeping`). If the member list already has
-//!    its name and client URLs, as after most restarts, a linearizable read shows that. Otherwise the member publishes
-//!    them through the log, and waits until that entry is applied.
+//! 7. Wait until the member has caught up with the cluster (`kvorum_member::housekeeping`). If the member list already
+//!    has its name and client URLs, as after most restarts, a linearizable read shows that. Otherwise the member
+//!    publishes them through the log, and waits until that entry is applied.
 //! 8. Serve clients, once a second verdict has found that no other member contradicts this member's data
-//!    (`kvorum_member::recovery::misplaced_data`). If the second verdict finds that the data are wrong, the member stops.
+//!    (`kvorum_member::recovery::misplaced_data`). If the second verdict finds that the data are wrong, the member
+//!    stops.
 //!
 //! The verdict exists because files and flags can mislead. With kubeadm, the flags of the first member keep saying
 //! "found a cluster of one" after two more members have joined. If that member loses its disk, its next start looks

@@ -1,5 +1,6 @@
 //! The parts that the calls of one connection thread share. Each has one job, and none knows a service. They stay on
-//! their thread: other threads reach it only through its [`mailbox`](kvorum_member::core::mailbox) and the watch publisher.
+//! their thread: other threads reach it only through its [`mailbox`](kvorum_member::core::mailbox) and the watch
+//! publisher.
 //!
 //! - [`callers`] identifies callers and checks their permissions.
 //! - [`leader_wait`] holds calls that require a leader during an election.

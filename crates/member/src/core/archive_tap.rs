@@ -1,7 +1,8 @@
 //! Copies the changes of applied entries into the *tail*, the in-memory buffer from which the archive is written, and
 //! reports the archive's lag.
 //!
-//! This module only touches memory, so no client write waits for the archive. [`crate::archive::archive_thread`] does the I/O.
+//! This module only touches memory, so no client write waits for the archive. [`crate::archive::archive_thread`] does
+//! the I/O.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
