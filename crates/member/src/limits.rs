@@ -31,7 +31,7 @@ pub const CONNECTION_BYTES: u64 = 48 * 1024;
 /// connection's streams and watchers.
 pub const SPARED_STREAM_BYTES: usize = 256 * 1024;
 
-/// Client connections that are accepted however short memory is.
+/// A member accepts at least this many client connections, even when it is low on memory.
 pub const CONNECTIONS_MIN: u64 = 512;
 
 /// While calls wait for memory, a connection that holds some is closed if its client hardly sends or reads for this

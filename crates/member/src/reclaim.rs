@@ -221,7 +221,7 @@ async fn compact_if(core: &Core, cost: u64, is_needed: impl Fn() -> bool) -> boo
         _ if oldest == newest => return false,
         true => match planned_revision(core, cost).await {
             Some(revision) => revision,
-            // The plan compares an estimate with sizes, so its refusal holds only if the store has stood still.
+            // A commit or compaction during the planning makes its inputs disagree, so the caller must try again.
             None => return has_changed(),
         },
         // The operator has compacted to a large deletion. Only one more revision frees its keys.

@@ -59,7 +59,7 @@ pub struct Checked<'a> {
 }
 
 /// All ports are bound. Until the connection threads run, the startup listener answers `kvorumctl why` and probes.
-/// Clients wait, unless the member waits for other members or repairs itself.
+/// Client connections are queued. They are closed instead while the member waits for its peers or repairs itself.
 pub struct Listening<'a> {
     startup_listener: StartupListener,
     peer_ports: Vec<(Option<Arc<IncomingTls>>, Listener)>,

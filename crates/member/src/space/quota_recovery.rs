@@ -114,8 +114,8 @@ pub fn disarming_limit(limit_bytes: u64) -> u64 {
 /// The largest key prefixes, for `kvorumctl why`. Empty unless a quarter of the quota is used, the member warns that
 /// the quota may run out, or an alarm is active.
 ///
-/// The shares are those of the database. They do not tell which keys fill the index, so a full index has none. Nor
-/// has a database of which leases or users take most.
+/// The shares are those of the database. They do not tell which keys fill the index, so a full index has none. The
+/// list is also empty if leases and users take more than half of the database.
 pub async fn largest_prefixes(core: &Core) -> Vec<PrefixShare> {
     let is_low = (core.records.outlook.measured.lock().reserves.iter())
         .any(|one| one.kind() == reserve::Kind::Quota && reserves::severity(one).is_some());
@@ -136,7 +136,7 @@ fn shares(keys: &SpaceUse, in_use_bytes: u64) -> Vec<PrefixShare> {
         return Vec::new();
     }
 
-    // The estimate for the keys includes writes that the database has yet to commit.
+    // The keys' total can exceed the database's size in use, because it includes writes that are not committed yet.
     let all_bytes = keys.total_bytes.max(in_use_bytes).max(1);
     let percent = |part: &PrefixUse| u32::try_from(part.bytes.saturating_mul(100) / all_bytes).unwrap_or(100);
     keys.largest
