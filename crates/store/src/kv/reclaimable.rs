@@ -6,7 +6,6 @@
 use super::sample::Sampled;
 use crate::backend::BackendError;
 use crate::event::checked_key_of;
-use crate::revision::Revision;
 use crate::shared::SharedStore;
 
 /// The space that a compaction frees.
@@ -38,16 +37,15 @@ impl Reclaimable {
 pub(crate) fn reclaimable(shared: &SharedStore, grain: u64) -> Result<Reclaimable, BackendError> {
     let (oldest, newest) = (shared.compact_revision(), shared.revision());
     let index = shared.index.read();
-    let grain = grain.max(index.sample.grain());
-    let records: Vec<_> = index.sample.records(grain).map(|(revision, record)| (revision, record.clone())).collect();
+    let records = index.sample.records(grain.max(index.sample.grain()));
     drop(index);
 
     let mut steps = Vec::new();
-    for (revision, record) in records.into_iter().take_while(|(revision, _)| revision.main <= newest) {
-        let Some((freed_at, index_bytes)) = fate(shared, revision, &record)? else { continue };
+    for record in records.iter().take_while(|record| record.revision.main <= newest) {
+        let Some((freed_at, index_bytes)) = dropped_at(shared, &record)? else { continue };
         let freed_at = if record.is_tombstone { freed_at.min(newest) } else { freed_at };
         if oldest < freed_at && freed_at <= newest {
-            let database_bytes = record.weight(grain);
+            let database_bytes = record.weight;
             let index_bytes = index_bytes.saturating_mul(database_bytes) / record.bytes;
             steps.push((freed_at, Freed { database_bytes, index_bytes }));
         }
@@ -65,10 +63,11 @@ pub(crate) fn reclaimable(shared: &SharedStore, grain: u64) -> Result<Reclaimabl
 
 /// The lowest revision at which a compaction drops this record, and the memory of the index that goes with it. `None`
 /// for the current value of a key.
-fn fate(shared: &SharedStore, revision: Revision, record: &Sampled) -> Result<Option<(i64, u64)>, BackendError> {
+fn dropped_at(shared: &SharedStore, record: &Sampled) -> Result<Option<(i64, u64)>, BackendError> {
+    let revision = record.revision;
     let in_index = |key: &[u8]| shared.index.read().entry(key)?.dropped_at(revision);
     Ok(match (record.is_key_cut, record.is_tombstone) {
-        (false, _) => in_index(&record.key),
+        (false, _) => in_index(record.key),
         (true, false) => shared.fetch(revision)?.and_then(|stored| in_index(checked_key_of(&stored)?)),
         // A tombstone consists of its key, which is also most of what a long key takes in the index.
         (true, true) => Some((revision.main + 1, record.bytes)),

@@ -3,7 +3,6 @@
 //! The estimate splits the keys in the [sample of the records](super::sample) into path segments.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use crate::shared::SharedStore;
 
@@ -37,7 +36,7 @@ pub struct PrefixUse {
 }
 
 /// A sampled key, and the bytes of history that the sample stands for.
-type Sample = (Arc<[u8]>, u64);
+type Sample<'a> = (&'a [u8], u64);
 
 pub(crate) fn space_use(shared: &SharedStore) -> SpaceUse {
     let index = shared.index.read();
@@ -48,10 +47,9 @@ pub(crate) fn space_use(shared: &SharedStore) -> SpaceUse {
         return known.clone();
     }
 
-    let grain = index.sample.grain();
-    let records = index.sample.records(grain);
-    let samples: Vec<Sample> = records.map(|(_, record)| (record.key.clone(), record.weight(grain))).collect();
+    let records = index.sample.records(index.sample.grain());
     drop(index);
+    let samples: Vec<Sample> = records.iter().map(|record| (record.key, record.weight)).collect();
     cache.get_or_init(|| split(&samples)).clone()
 }
 
@@ -98,7 +96,7 @@ fn largest_parts(samples: &[&Sample], depth: usize) -> Vec<PrefixUse> {
     largest
 }
 
-fn parts<'a>(samples: &[&'a Sample], depth: usize) -> BTreeMap<&'a [u8], u64> {
+fn parts<'a>(samples: &[&Sample<'a>], depth: usize) -> BTreeMap<&'a [u8], u64> {
     let mut parts = BTreeMap::new();
     for (key, bytes) in samples {
         *parts.entry(&key[..segment_end(key, depth)]).or_default() += bytes;
@@ -124,7 +122,7 @@ mod tests {
     use super::*;
 
     fn largest(samples: &[(&str, u64)]) -> Vec<(String, u64)> {
-        let samples: Vec<Sample> = samples.iter().map(|(key, bytes)| (key.as_bytes().into(), *bytes)).collect();
+        let samples: Vec<Sample> = samples.iter().map(|(key, bytes)| (key.as_bytes(), *bytes)).collect();
         let text = |part: PrefixUse| (String::from_utf8(part.prefix.into_vec()).expect("text"), part.bytes);
         split(&samples).largest.into_iter().map(text).collect()
     }
