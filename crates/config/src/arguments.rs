@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::flags::{self, FLAGS, Flag, FromValue, Kind, TypedFlag, Value};
-use super::guards::meant_bool;
+use super::misconfiguration::guards::meant_bool;
 use super::misconfiguration::{Misconfiguration, Reason};
 use super::old_names::{self, OldName};
 use super::packages::names_package;
@@ -68,7 +68,7 @@ pub(super) struct Values {
     /// Flags that were given by a name from an older etcd.
     pub old_names: Vec<OldName>,
     /// Environment variables and settings of a file that have a name from an older etcd, with their values.
-    /// [`leftovers`](super::leftovers) applies them later.
+    /// [`leftovers`](super::tentative::old_names) applies them later.
     pub leftovers: Vec<(OldName, String)>,
     /// The settings of the command line, in their order.
     pub arguments: Vec<Setting>,

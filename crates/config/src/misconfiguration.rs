@@ -2,16 +2,20 @@
 //! the log, `kvorum --check` and `kvorumctl why` all show it. No wording quotes the value of a setting, which may be a
 //! secret.
 
+mod flaws;
+pub(super) mod guards;
+pub(super) mod review;
+
 use std::fmt;
 
 use kvorum_api::{Cause, kvorumpb};
 use kvorum_base::golang::quote;
 use kvorum_telemetry::log::{Level, Value};
 
+use self::flaws::Flaw;
 use super::Notice;
 use super::file_names::place_of;
 use super::flags;
-use super::flaws::Flaw;
 use super::variable_names::variable_of;
 
 /// The field that marks a log line as a misconfiguration.

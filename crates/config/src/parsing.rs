@@ -14,13 +14,14 @@ use kvorum_telemetry::log::{Level, LogConfig, Value as LogValue};
 
 use super::arguments::Values;
 use super::flags::{self, Nanoseconds};
+use super::misconfiguration::review;
 use super::types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, RequestsConfig, StoreConfig};
 use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
     Misconfiguration, Mistake, Notice, ProposalLimits, Rejection, StartCheck, TracesConfig,
-    WATCH_PROGRESS_INTERVAL_MIN, archive, beside_file, bitnami, certs_dir, default_host, error, file, leftovers,
-    limits, logging, nonzero_or, notices, review, tentative, tls,
+    WATCH_PROGRESS_INTERVAL_MIN, archive, beside_file, bitnami, certs_dir, default_host, error, file, limits, logging,
+    nonzero_or, notices, tentative, tls,
 };
 
 /// The largest size of a configuration file. A larger file was named by mistake, and may be a snapshot.
@@ -147,7 +148,7 @@ fn read_content(
 
 fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<Notice>) -> Result<Command, Rejection> {
     notices.extend(notices::deprecations(&values));
-    notices.extend(leftovers::apply(&mut values, extras));
+    notices.extend(tentative::old_names::apply(&mut values, extras));
     let mut log = LogConfig::default();
     let prepared = logging::config(&values).and_then(|configured| {
         log = configured;

@@ -5,6 +5,8 @@
 //! Such a setting takes effect if the member can start with it, and is otherwise ignored with a warning. The exception
 //! is an `ETCD_*` variable without a file that clearly asks Kvorum to encrypt data: no release has started without it.
 
+pub(super) mod old_names;
+
 use std::collections::VecDeque;
 
 use kvorum_base::golang::io_error_text;

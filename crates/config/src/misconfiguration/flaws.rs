@@ -6,7 +6,7 @@ use std::path::Path;
 const SWITCH_VALUES: &[&str] = &["true", "false", "yes", "no", "on", "off", "1", "0", "enabled", "disabled", "none"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flaw {
+pub(crate) enum Flaw {
     /// White space at an end, or a control character such as the carriage return of a Windows line end.
     WhiteSpace,
     ByteOrderMark,

@@ -3,8 +3,8 @@
 
 use kvorum_base::golang;
 
-use super::flags::{self, Flag, Group, Kind};
-use super::gates::GateSettings;
+use crate::flags::{self, Flag, Group, Kind};
+use crate::gates::GateSettings;
 
 /// The flags of the groups `Security`, `Auth` and `Own` that guard nothing. A new flag of these groups is a guard
 /// unless it is listed here.
@@ -50,7 +50,7 @@ const PROTECT_WHEN_OFF: &[Flag] = &[
 const MATTER_BOTH_WAYS: &[Flag] = &[flags::AUTO_REPAIR.flag, flags::ARCHIVE_INSTANCE_CREDENTIALS.flag];
 
 impl Flag {
-    pub(super) fn is_guard(&self) -> bool {
+    pub(crate) fn is_guard(&self) -> bool {
         match self.group {
             Group::Security | Group::Auth | Group::Own => !self.is_in(TUNING),
             _ => self.is_in(FURTHER_GUARDS),
@@ -58,7 +58,7 @@ impl Flag {
     }
 
     /// Whether somebody who gives the flag this value relies on a protection. `--require-auth=false` asks for none.
-    pub(super) fn asks_for_protection(&self, text: &str) -> bool {
+    pub(crate) fn asks_for_protection(&self, text: &str) -> bool {
         if !self.is_guard() || text.is_empty() {
             return false;
         }
@@ -76,7 +76,7 @@ impl Flag {
 }
 
 /// The value that was meant for a switch, even if flags do not accept its spelling.
-pub(super) fn meant_bool(text: &str) -> Option<bool> {
+pub(crate) fn meant_bool(text: &str) -> Option<bool> {
     match text.trim_matches(|character: char| !character.is_alphanumeric()).to_ascii_lowercase().as_str() {
         "yes" | "y" | "on" => Some(true),
         "no" | "n" | "off" => Some(false),

@@ -4,16 +4,16 @@
 
 use kvorum_telemetry::log::Value;
 
-use super::arguments::Values;
-use super::file::FileOnlySettings;
-use super::flags;
-use super::machine::Obstacle;
-use super::old_names::{Now, OldName};
-use super::value_error::ValueError;
-use super::{Config, ConfigError, Notice, logging, machine, notices};
+use crate::arguments::Values;
+use crate::file::FileOnlySettings;
+use crate::flags;
+use crate::machine::Obstacle;
+use crate::old_names::{Now, OldName};
+use crate::value_error::ValueError;
+use crate::{Config, ConfigError, Notice, logging, machine, notices};
 
 /// Applies the leftovers that `values` has collected, and returns a warning for each.
-pub(super) fn apply(values: &mut Values, extras: &FileOnlySettings) -> Vec<Notice> {
+pub(crate) fn apply(values: &mut Values, extras: &FileOnlySettings) -> Vec<Notice> {
     let leftovers = std::mem::take(&mut values.leftovers).into_iter();
     leftovers.map(|(old, text)| apply_one(values, extras, old, &text)).collect()
 }
