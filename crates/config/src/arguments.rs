@@ -68,8 +68,8 @@ pub(super) struct Values {
     /// Flags that were given by a name from an older etcd.
     pub old_names: Vec<OldName>,
     /// Environment variables and settings of a file that have a name from an older etcd, with their values.
-    /// [`leftovers`](super::tentative::old_names) applies them later.
-    pub leftovers: Vec<(OldName, String)>,
+    /// [`tentative`](super::tentative::old_names) applies them later.
+    pub tentative_old_names: Vec<(OldName, String)>,
     /// The settings of the command line, in their order.
     pub arguments: Vec<Setting>,
     /// The settings that [`tentative`](super::tentative) applies later. Of several for one flag, the first has
@@ -89,7 +89,7 @@ impl Values {
             values,
             given: BTreeSet::new(),
             old_names: Vec::new(),
-            leftovers: Vec::new(),
+            tentative_old_names: Vec::new(),
             arguments: Vec::new(),
             tentative: Vec::new(),
             unused: Vec::new(),
@@ -212,7 +212,7 @@ impl Values {
         for old in old_names::all() {
             let variable = etcd_name(old.name);
             let Some(value) = value_of(&variable) else { continue };
-            self.leftovers.push((old, value.clone()));
+            self.tentative_old_names.push((old, value.clone()));
             used.insert(variable);
         }
 

@@ -144,7 +144,7 @@ impl Reader<'_> {
     fn unknown_setting(&mut self, name: &str, node: &Node) -> Result<(), FileError> {
         match (old_names::find(name), flags::find(&name.replace('_', "-"))) {
             (Some(old), _) => {
-                self.values.leftovers.extend(leftover(old, node).map(|text| (old, text)));
+                self.values.tentative_old_names.extend(text_of_old_name(old, node).map(|text| (old, text)));
                 Ok(())
             }
             (None, Some(flag)) if flag.name != name => self.ignore(name, node, &format!("write {}", flag.name)),
@@ -315,7 +315,7 @@ fn is_tls_setting(name: &str) -> bool {
 
 /// Converts the value of a setting with an older etcd's name to the text that a command line would have. A value of any
 /// type is accepted, because etcd 3.7 ignores the setting and so refuses no type.
-fn leftover(old: OldName, node: &Node) -> Option<String> {
+fn text_of_old_name(old: OldName, node: &Node) -> Option<String> {
     match &node.value {
         Value::Null => None,
         Value::Scalar(_, Type::Bool(value)) if old.is_switch() => Some(value.to_string()),

@@ -17,9 +17,6 @@ use super::{DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME};
 const DEFAULT_ROTATION: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
-/// The flags with a path that the member creates, so that a wrong path causes no error.
-pub(super) const CREATED_PATHS: &[Flag] = &[DATA_DIR.flag, WAL_DIR.flag, ARCHIVE.flag, AUDIT_LOG.flag];
-
 /// Finds a flag by a name that a user wrote. Code that means a particular flag uses the flag's constant.
 pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)

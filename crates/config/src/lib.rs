@@ -2,16 +2,19 @@
 //! defaults, checks and messages are those of etcd 3.7.1.
 //!
 //! `flags` declares the flags, `types` has the settings, `parsing` fills the settings from the flags, and `validation`
-//! checks them. `review` lists each setting that guards access or data and is not in effect, as a [`Misconfiguration`].
+//! checks them.
+//!
+//! A doubtful setting does not stop a start. If etcd would ignore the setting, it is `tentative`, and applies only if
+//! the member can start with it. If it guards access or data and is not in effect, it is a [`Misconfiguration`]. All
+//! log lines about settings are a [`Notice`], because logging is not set up yet.
 //!
 //! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the folder of
 //! `--certs-dir`, and the machine's address and memory if a default depends on them. Before it applies a setting with
 //! the name of an older etcd, it also checks that the machine permits the setting. If a path looks like a mistake, it
 //! checks whether the path exists.
 //!
-//! `variable_names` has the closed list of flags with an `ETCD_*` variable. `tentative` applies the settings that etcd
-//! ignores, unless they would stop the start. `memory` derives budgets from the machine and the control group, and
-//! `machine` checks what the process is permitted to do.
+//! `variable_names` has the closed list of flags with an `ETCD_*` variable. `memory` derives budgets from the
+//! machine and the cgroup, and `machine` checks what the process is permitted to do.
 //!
 //! `bitnami` translates the settings of Bitnami's image and looks for its files, only inside our image.
 

@@ -1,6 +1,8 @@
-//! Settings that guard access or data, and are not in effect as they were meant. This module has their only wording:
-//! the log, `kvorum --check` and `kvorumctl why` all show it. No wording quotes the value of a setting, which may be a
-//! secret.
+//! Settings that guard access or data, and are not in effect as they were meant. [`guards`] is the table of these
+//! settings, [`flaws`] recognizes values that nobody can have meant, and [`review`] finds the misconfigurations.
+//!
+//! This module has their only wording: the log, `kvorum --check` and `kvorumctl why` all show it. No wording quotes the
+//! value of a setting, which may be a secret.
 
 mod flaws;
 pub(super) mod guards;
@@ -15,7 +17,7 @@ use kvorum_telemetry::log::{Level, Value};
 use self::flaws::Flaw;
 use super::Notice;
 use super::file_names::place_of;
-use super::flags;
+use super::flags::{self, Flag};
 use super::variable_names::variable_of;
 
 /// The field that marks a log line as a misconfiguration.
@@ -130,7 +132,7 @@ impl Misconfiguration {
     }
 
     fn remedy(&self) -> String {
-        let has_path = flags::CREATED_PATHS.iter().any(|flag| flag.name == self.flag);
+        let has_path = flags::find(self.flag).is_some_and(Flag::is_created_path);
         let has_data = [flags::DATA_DIR.name, flags::WAL_DIR.name].contains(&self.flag);
         let mut remedy = self.correction();
         if has_data || (has_path && matches!(self.reason, Reason::Flawed(_))) {

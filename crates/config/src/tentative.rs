@@ -1,6 +1,7 @@
 //! Tentative settings: those that etcd or an earlier release ignores, so that they must not stop a start. These are the
 //! `ETCD_*` names of flags that etcd lacks, such as `ETCD_CERTS_DIR`, which may belong to a script that was written for
-//! etcd, and all of Kvorum's own flags and variables beside a configuration file.
+//! etcd; all of Kvorum's own flags and variables beside a configuration file; and the [names of older etcd
+//! versions](old_names).
 //!
 //! Such a setting takes effect if the member can start with it, and is otherwise ignored with a warning. The exception
 //! is an `ETCD_*` variable without a file that clearly asks Kvorum to encrypt data: no release has started without it.
@@ -124,11 +125,11 @@ impl Trial<'_> {
         for Setting { flag, text, .. } in std::iter::once(setting).chain(companion) {
             changed.set(flag, text)?;
         }
-        let is_binding = || self.file.is_none() && protects_data(values, flag, text);
-        match self.start(&changed) {
-            Err(error) if !is_binding() && self.start(values).is_ok() => Err(Ignored::StopsStart(error)),
-            _ => Ok(changed),
+        let is_binding = self.file.is_none() && protects_data(values, flag, text);
+        if !is_binding {
+            require_no_new_failure(values, &changed, |values| self.start(values)).map_err(Ignored::StopsStart)?;
         }
+        Ok(changed)
     }
 
     fn start(&self, values: &Values) -> Result<(), ConfigError> {
@@ -145,6 +146,18 @@ impl Trial<'_> {
                 None => reason,
             })
         })
+    }
+}
+
+/// The rule for all tentative settings: fails if `start` succeeds with the values `before`, but not with those `after`.
+fn require_no_new_failure<T>(
+    before: &Values,
+    after: &Values,
+    start: impl Fn(&Values) -> Result<T, ConfigError>,
+) -> Result<(), ConfigError> {
+    match start(after) {
+        Err(error) if start(before).is_ok() => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -1,60 +1,137 @@
-//! Which flags guard access or data. If such a flag was given but is not in effect, the member reports a
-//! [`Misconfiguration`](super::Misconfiguration).
+//! The table of the flags that guard access or data. If such a flag was given but is not in effect, the member reports
+//! a [`Misconfiguration`](super::Misconfiguration).
 
 use kvorum_base::golang;
 
-use crate::flags::{self, Flag, Group, Kind};
+use crate::flags::{self, Flag, Group, Kind, TypedFlag};
 use crate::gates::GateSettings;
 
-/// The flags of the groups `Security`, `Auth` and `Own` that guard nothing. A new flag of these groups is a guard
-/// unless it is listed here.
-const TUNING: &[Flag] = &[
-    flags::SELF_SIGNED_CERT_VALIDITY.flag,
-    flags::VALUE_BUDGET_BYTES.flag,
-    flags::WAL_SEGMENT_BYTES.flag,
-    flags::CONNECTION_THREADS.flag,
-    flags::AVOID_LEADERSHIP.flag,
-];
+/// What the check for misconfigurations knows about a flag.
+#[derive(Clone, Copy)]
+pub(crate) struct Guard {
+    flag: Flag,
+    protects: Protects,
+    pub content: Content,
+    /// The flag without which this one has no effect.
+    pub needs: Option<Flag>,
+    /// What our systemd unit, our chart and `kvorumctl member start` set. Operators are meant to override this value.
+    pub preset: Option<&'static str>,
+}
 
-/// The guards in other groups.
-const FURTHER_GUARDS: &[Flag] = &[
-    flags::CONFIG_FILE.flag,
-    flags::DATA_DIR.flag,
-    flags::WAL_DIR.flag,
-    flags::LISTEN_PEER_URLS.flag,
-    flags::LISTEN_CLIENT_URLS.flag,
-    flags::LISTEN_CLIENT_HTTP_URLS.flag,
-    flags::ENABLE_GRPC_GATEWAY.flag,
-    flags::ENABLE_PPROF.flag,
-    flags::DISCOVERY_INSECURE_TRANSPORT.flag,
-    flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY.flag,
-    flags::DISCOVERY_CACERT.flag,
-    flags::STRICT_RECONFIG_CHECK.flag,
-    flags::CORRUPT_CHECK_TIME.flag,
-    flags::FEATURE_GATES.flag,
-    flags::UNSAFE_NO_FSYNC.flag,
-];
+/// With which values an operator relies on a flag.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protects {
+    Never,
+    /// With any value, or as a switch that is on.
+    WhenSet,
+    WhenOff,
+    BothWays,
+}
 
-/// The switches that protect when they are off.
-const PROTECT_WHEN_OFF: &[Flag] = &[
-    flags::ENABLE_GRPC_GATEWAY.flag,
-    flags::ENABLE_PPROF.flag,
-    flags::CONSOLE.flag,
-    flags::PEER_SKIP_CLIENT_SAN_VERIFICATION.flag,
-    flags::DISCOVERY_INSECURE_TRANSPORT.flag,
-    flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY.flag,
-    flags::UNSAFE_NO_FSYNC.flag,
-];
+/// What a flag's value is, as far as that decides which values are doubtful.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// A path that the member creates, so that a wrong path causes no error.
+    CreatedPath,
+    /// The names that a certificate must have.
+    AllowedNames,
+    /// The web pages that may call the member.
+    AllowedPages,
+    /// A file against which certificates are checked.
+    CertificateCheck,
+    Other,
+}
 
-/// The switches for which an operator may depend on either value.
-const MATTER_BOTH_WAYS: &[Flag] = &[flags::AUTO_REPAIR.flag, flags::ARCHIVE_INSTANCE_CREDENTIALS.flag];
+/// Without a row, a flag of the groups `Security`, `Auth` and `Own` protects when it is set, and any other flag never.
+const GUARDS: &[Guard] = {
+    use Content::{AllowedNames, AllowedPages, CertificateCheck, CreatedPath};
+    use Protects::{BothWays, Never, WhenOff, WhenSet};
+    &[
+        // The data.
+        row(&flags::CONFIG_FILE, WhenSet),
+        row(&flags::DATA_DIR, WhenSet).holding(CreatedPath).with_preset("/var/lib/kvorum"),
+        row(&flags::WAL_DIR, WhenSet).holding(CreatedPath),
+        row(&flags::UNSAFE_NO_FSYNC, WhenOff),
+        row(&flags::CORRUPT_CHECK_TIME, WhenSet),
+        row(&flags::FEATURE_GATES, WhenSet),
+        row(&flags::STRICT_RECONFIG_CHECK, WhenSet),
+        row(&flags::AUTO_REPAIR, BothWays).with_preset("true"),
+        row(&flags::WAIT_FOR_FOUNDERS, WhenSet).with_preset("true"),
+        // Backups and the audit log.
+        row(&flags::ARCHIVE, WhenSet).holding(CreatedPath),
+        row(&flags::ARCHIVE_RETENTION, WhenSet).needing(&flags::ARCHIVE),
+        row(&flags::ARCHIVE_RECIPIENT, WhenSet).needing(&flags::ARCHIVE),
+        row(&flags::ARCHIVE_INSTANCE_CREDENTIALS, BothWays).needing(&flags::ARCHIVE),
+        row(&flags::AUDIT_LOG, WhenSet).holding(CreatedPath),
+        row(&flags::AUDIT_LOG_FAILURE, WhenSet).needing(&flags::AUDIT_LOG),
+        row(&flags::AUDIT_LOG_ROTATION_CONFIG_JSON, WhenSet).needing(&flags::AUDIT_LOG),
+        // The ports.
+        row(&flags::LISTEN_PEER_URLS, WhenSet),
+        row(&flags::LISTEN_CLIENT_URLS, WhenSet),
+        row(&flags::LISTEN_CLIENT_HTTP_URLS, WhenSet),
+        row(&flags::ENABLE_GRPC_GATEWAY, WhenOff),
+        row(&flags::ENABLE_PPROF, WhenOff),
+        row(&flags::CONSOLE, WhenOff),
+        row(&flags::CORS, WhenSet).holding(AllowedPages),
+        row(&flags::HOST_WHITELIST, WhenSet).holding(AllowedPages),
+        // Certificates.
+        row(&flags::TRUSTED_CA_FILE, WhenSet).holding(CertificateCheck),
+        row(&flags::CLIENT_CRL_FILE, WhenSet).holding(CertificateCheck),
+        row(&flags::CLIENT_CERT_ALLOWED_HOSTNAME, WhenSet).holding(AllowedNames),
+        row(&flags::PEER_TRUSTED_CA_FILE, WhenSet).holding(CertificateCheck),
+        row(&flags::PEER_CRL_FILE, WhenSet).holding(CertificateCheck),
+        row(&flags::PEER_CERT_ALLOWED_CN, WhenSet).holding(AllowedNames),
+        row(&flags::PEER_CERT_ALLOWED_HOSTNAME, WhenSet).holding(AllowedNames),
+        row(&flags::PEER_SKIP_CLIENT_SAN_VERIFICATION, WhenOff),
+        row(&flags::DISCOVERY_CACERT, WhenSet),
+        row(&flags::DISCOVERY_INSECURE_TRANSPORT, WhenOff),
+        row(&flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY, WhenOff),
+        // Tuning.
+        row(&flags::SELF_SIGNED_CERT_VALIDITY, Never),
+        row(&flags::VALUE_BUDGET_BYTES, Never),
+        row(&flags::WAL_SEGMENT_BYTES, Never),
+        row(&flags::CONNECTION_THREADS, Never),
+        row(&flags::AVOID_LEADERSHIP, Never),
+    ]
+};
+
+const fn row<T>(flag: &TypedFlag<T>, protects: Protects) -> Guard {
+    Guard::new(flag.flag, protects)
+}
+
+impl Guard {
+    const fn new(flag: Flag, protects: Protects) -> Self {
+        Self { flag, protects, content: Content::Other, needs: None, preset: None }
+    }
+
+    const fn holding(self, content: Content) -> Self {
+        Self { content, ..self }
+    }
+
+    const fn needing<T>(self, other: &TypedFlag<T>) -> Self {
+        Self { needs: Some(other.flag), ..self }
+    }
+
+    const fn with_preset(self, value: &'static str) -> Self {
+        Self { preset: Some(value), ..self }
+    }
+}
 
 impl Flag {
-    pub(crate) fn is_guard(&self) -> bool {
-        match self.group {
-            Group::Security | Group::Auth | Group::Own => !self.is_in(TUNING),
-            _ => self.is_in(FURTHER_GUARDS),
+    pub(crate) fn guard(&self) -> Guard {
+        if let Some(row) = GUARDS.iter().find(|row| row.flag.is(self)) {
+            return *row;
         }
+        let is_sensitive = matches!(self.group, Group::Security | Group::Auth | Group::Own);
+        Guard::new(*self, if is_sensitive { Protects::WhenSet } else { Protects::Never })
+    }
+
+    pub(crate) fn is_guard(&self) -> bool {
+        self.guard().protects != Protects::Never
+    }
+
+    pub(crate) fn is_created_path(&self) -> bool {
+        self.guard().content == Content::CreatedPath
     }
 
     /// Whether somebody who gives the flag this value relies on a protection. `--require-auth=false` asks for none.
@@ -63,7 +140,12 @@ impl Flag {
             return false;
         }
         match (self.kind, meant_bool(text)) {
-            (Kind::Bool, Some(is_on)) => self.is_in(MATTER_BOTH_WAYS) || is_on != self.is_in(PROTECT_WHEN_OFF),
+            (Kind::Bool, Some(is_on)) => match self.guard().protects {
+                Protects::WhenSet => is_on,
+                Protects::WhenOff => !is_on,
+                Protects::BothWays => true,
+                Protects::Never => false,
+            },
             // A path, as in `ETCD_CONSOLE=/dev/ttyS0`, is no attempt to set a switch.
             (Kind::Bool, None) => !text.contains('/'),
             (Kind::Gates, _) => {
@@ -81,5 +163,19 @@ pub(crate) fn meant_bool(text: &str) -> Option<bool> {
         "yes" | "y" | "on" => Some(true),
         "no" | "n" | "off" => Some(false),
         word => golang::parse_bool(word).ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flag_has_one_row_and_only_a_switch_protects_when_it_is_off() {
+        for (place, row) in GUARDS.iter().enumerate() {
+            assert!(GUARDS[..place].iter().all(|earlier| !earlier.flag.is(&row.flag)), "{}", row.flag.name);
+            let is_for_switches = matches!(row.protects, Protects::WhenOff | Protects::BothWays);
+            assert!(!is_for_switches || row.flag.kind == Kind::Bool, "{}", row.flag.name);
+        }
     }
 }

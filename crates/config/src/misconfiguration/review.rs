@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use kvorum_base::shell::unquoted;
 
 use super::flaws::Flaw;
-use super::guards::meant_bool;
+use super::guards::{Content, meant_bool};
 use super::{Misconfiguration, Reason, Source};
 use crate::arguments::Values;
 use crate::flags::{self, Flag, Group, Kind, Value};
@@ -17,35 +17,6 @@ use crate::setting::{Setting, Unused};
 use crate::tls::{CLIENT_FLAGS, PEER_FLAGS};
 use crate::variable_names::variable_of;
 use crate::{Notice, certs_dir};
-
-/// What our systemd unit, our chart and `kvorumctl member start` set. Operators are meant to override these values.
-const PRESETS: [(Flag, &str); 3] = [
-    (flags::AUTO_REPAIR.flag, "true"),
-    (flags::WAIT_FOR_FOUNDERS.flag, "true"),
-    (flags::DATA_DIR.flag, "/var/lib/kvorum"),
-];
-
-/// Flags that have no effect without another one.
-const DEPENDENTS: [(Flag, Flag); 5] = [
-    (flags::ARCHIVE_RETENTION.flag, flags::ARCHIVE.flag),
-    (flags::ARCHIVE_RECIPIENT.flag, flags::ARCHIVE.flag),
-    (flags::ARCHIVE_INSTANCE_CREDENTIALS.flag, flags::ARCHIVE.flag),
-    (flags::AUDIT_LOG_FAILURE.flag, flags::AUDIT_LOG.flag),
-    (flags::AUDIT_LOG_ROTATION_CONFIG_JSON.flag, flags::AUDIT_LOG.flag),
-];
-
-const ALLOWED_NAMES: &[Flag] = &[
-    flags::CLIENT_CERT_ALLOWED_HOSTNAME.flag,
-    flags::PEER_CERT_ALLOWED_CN.flag,
-    flags::PEER_CERT_ALLOWED_HOSTNAME.flag,
-];
-const ALLOWED_PAGES: &[Flag] = &[flags::CORS.flag, flags::HOST_WHITELIST.flag];
-const CERTIFICATE_CHECKS: &[Flag] = &[
-    flags::TRUSTED_CA_FILE.flag,
-    flags::PEER_TRUSTED_CA_FILE.flag,
-    flags::CLIENT_CRL_FILE.flag,
-    flags::PEER_CRL_FILE.flag,
-];
 
 /// Lists the misconfigurations, and removes the ordinary warnings that they replace from `notices`. Turns the archive
 /// off if it would be created in the wrong place.
@@ -92,10 +63,7 @@ fn leaves_port_open(flag: &Flag, values: &Values) -> bool {
 
 /// The missing flag without which `flag` has no effect.
 fn lacking(flag: &Flag, values: &Values) -> Option<Flag> {
-    DEPENDENTS
-        .into_iter()
-        .find(|(dependent, needed)| dependent.is(flag) && values.is_default(needed))
-        .map(|pair| pair.1)
+    flag.guard().needs.filter(|needed| values.is_default(needed))
 }
 
 fn is_in_effect(flag: &Flag, text: &str, values: &Values) -> bool {
@@ -123,7 +91,7 @@ fn is_replaced_preset(Setting { flag, text, source }: &Setting, reason: &Reason,
         Reason::BesideFile | Reason::OverriddenByFile | Reason::OverriddenByFlag => values.is_given(flag),
         _ => false,
     };
-    let is_preset = PRESETS.iter().any(|(preset, value)| preset.is(flag) && *value == text);
+    let is_preset = flag.guard().preset == Some(text);
     let leaves_data_behind = || flag.is(&flags::DATA_DIR) && Path::new(text).join("member").exists();
     is_preset && is_replaced && !leaves_data_behind()
 }
@@ -145,7 +113,7 @@ fn belongs_to_script(setting: &Setting, values: &Values) -> bool {
 
 /// Why the value of a flag that was given is plainly not what was meant.
 fn doubt(flag: &Flag, values: &Values) -> Option<Reason> {
-    if DEPENDENTS.iter().any(|(dependent, _)| dependent.is(flag)) {
+    if flag.guard().needs.is_some() {
         // Generated files spell out every default.
         return lacking(flag, values).filter(|_| !values.is_default(flag)).map(|needed| Reason::Needs(needed.name));
     }
@@ -161,7 +129,7 @@ fn doubt(flag: &Flag, values: &Values) -> Option<Reason> {
             .map(|flaw| if flaw.misplaces_archive(location) { Reason::ArchiveOff(flaw) } else { Reason::Flawed(flaw) }),
         // The data directories of several members may be numbered.
         Value::Text(path) if flag.group != Group::Own && path.parse::<u8>().is_ok() => None,
-        Value::Text(path) if flag.is_in(flags::CREATED_PATHS) => Flaw::of_path(path).map(Reason::Flawed),
+        Value::Text(path) if flag.is_created_path() => Flaw::of_path(path).map(Reason::Flawed),
         Value::Texts(names) => names.iter().find_map(|name| Flaw::of_name(name)).map(Reason::Flawed),
         _ => None,
     }
@@ -183,10 +151,13 @@ fn sets_lifetime_of_other_tokens(flag: &Flag, values: &Values) -> bool {
 /// empty values for those that are not used.
 fn is_meant_to_have_value(flag: &Flag, values: &Values) -> bool {
     let is_argument = values.arguments.iter().any(|argument| argument.flag.is(flag));
-    let restricts = flag.is_in(ALLOWED_PAGES) || (flag.is_in(CERTIFICATE_CHECKS) && certs_dir::has_other_tls(values));
-    flag.group == Group::Own
-        || (flag.is_in(ALLOWED_NAMES) && (is_argument || allows_every_name(flag, values)))
-        || (is_argument && (restricts || flag.is(&flags::CONFIG_FILE)))
+    match flag.guard().content {
+        _ if flag.group == Group::Own => true,
+        Content::AllowedNames => is_argument || allows_every_name(flag, values),
+        Content::AllowedPages => is_argument,
+        Content::CertificateCheck => is_argument && certs_dir::has_other_tls(values),
+        Content::CreatedPath | Content::Other => is_argument && flag.is(&flags::CONFIG_FILE),
+    }
 }
 
 /// Whether the port that a list of allowed names belongs to has TLS, and no other such list.

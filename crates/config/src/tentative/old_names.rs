@@ -1,6 +1,5 @@
-//! Leftovers: environment variables and settings of a file that have a name from an older etcd, such as
-//! `ETCD_EXPERIMENTAL_MAX_LEARNERS`. etcd 3.7 ignores them. Kvorum applies a leftover, unless its value would prevent a
-//! start that succeeds without it.
+//! The tentative settings with a name from an older etcd, such as `ETCD_EXPERIMENTAL_MAX_LEARNERS`, in the environment
+//! or in a file. etcd 3.7 ignores them.
 
 use kvorum_telemetry::log::Value;
 
@@ -12,14 +11,14 @@ use crate::old_names::{Now, OldName};
 use crate::value_error::ValueError;
 use crate::{Config, ConfigError, Notice, logging, machine, notices};
 
-/// Applies the leftovers that `values` has collected, and returns a warning for each.
+/// Applies the settings with old names that `values` has collected, and returns a warning for each.
 pub(crate) fn apply(values: &mut Values, extras: &FileOnlySettings) -> Vec<Notice> {
-    let leftovers = std::mem::take(&mut values.leftovers).into_iter();
-    leftovers.map(|(old, text)| apply_one(values, extras, old, &text)).collect()
+    let settings = std::mem::take(&mut values.tentative_old_names).into_iter();
+    settings.map(|(old, text)| apply_one(values, extras, old, &text)).collect()
 }
 
 fn apply_one(values: &mut Values, extras: &FileOnlySettings, old: OldName, text: &str) -> Notice {
-    let applied = with_leftover(values, extras, old, text).map(|changed| *values = changed);
+    let applied = with_setting(values, extras, old, text).map(|changed| *values = changed);
     let mut notice = notices::old_name(old, applied.as_ref().err().map(Ignored::to_string).as_deref());
     if applied.is_ok() && old.translate(text).is_ok_and(|flag| flag.is_some()) {
         notice.fields.push(("effect", Value::text("it takes effect here, although etcd 3.7 ignores it")));
@@ -27,7 +26,7 @@ fn apply_one(values: &mut Values, extras: &FileOnlySettings, old: OldName, text:
     notice
 }
 
-/// Why a leftover has no effect.
+/// Why a setting with an old name has no effect.
 #[derive(Debug, thiserror::Error)]
 enum Ignored {
     #[error(transparent)]
@@ -42,7 +41,7 @@ enum Ignored {
     Obstacle(#[from] Obstacle),
 }
 
-fn with_leftover(values: &Values, extras: &FileOnlySettings, old: OldName, text: &str) -> Result<Values, Ignored> {
+fn with_setting(values: &Values, extras: &FileOnlySettings, old: OldName, text: &str) -> Result<Values, Ignored> {
     let mut changed = values.clone();
     let Some((flag, text)) = old.translate(text)? else { return Ok(changed) };
     let is_shadowed = match old.now {
@@ -55,11 +54,7 @@ fn with_leftover(values: &Values, extras: &FileOnlySettings, old: OldName, text:
 
     changed.set(&flag, &text)?;
     let validate = |values: &Values| logging::config(values).and_then(|log| Config::from_values(values, extras, log));
-    if let Err(error) = validate(&changed)
-        && validate(values).is_ok()
-    {
-        return Err(error.into());
-    }
+    super::require_no_new_failure(values, &changed, validate)?;
 
     if changed.get(&flags::MAX_LEARNERS) < values.get(&flags::MAX_LEARNERS) {
         return Err(Ignored::FewerLearners);

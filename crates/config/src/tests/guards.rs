@@ -73,6 +73,9 @@ fn yaml(flag: &Flag, text: &str) -> String {
     sections.fold(format!("{name}: {}", yaml_value(flag, text)), |inner, section| format!("{section}: {{{inner}}}"))
 }
 
+const CREATED_PATHS: [Flag; 4] =
+    [flags::DATA_DIR.flag, flags::WAL_DIR.flag, flags::ARCHIVE.flag, flags::AUDIT_LOG.flag];
+
 fn guards() -> impl Iterator<Item = &'static Flag> {
     FLAGS.iter().filter(|flag| flag.is_guard() && !flag.is(&flags::CONFIG_FILE))
 }
@@ -318,7 +321,7 @@ fn a_path_that_nobody_meant_is_reported_and_gets_no_archive() {
         "“s3://SECRET”",
         "\u{feff}s3://SECRET",
     ];
-    for (flag, path) in flags::CREATED_PATHS.iter().flat_map(|flag| paths.map(|path| (flag, path))) {
+    for (flag, path) in CREATED_PATHS.iter().flat_map(|flag| paths.map(|path| (flag, path))) {
         let (config, found) = outcome("", &[(&variable_of(flag.name), path)], "");
         assert!(config.is_some_and(|config| config.archive.is_none()), "{path}");
         assert!(matches!(&found[..], [one] if one.contains(flag.name) && !one.contains("SECRET")), "{path}: {found:?}");
@@ -340,7 +343,7 @@ fn a_path_that_nobody_meant_is_reported_and_gets_no_archive() {
 fn a_switch_or_a_comment_as_a_path_is_reported_and_stays_in_use() {
     let paths =
         [("true", "switch"), ("False", "switch"), ("off", "switch"), ("/a # b", "comment"), ("a #b", "comment")];
-    let cases = flags::CREATED_PATHS.iter().flat_map(|flag| paths.map(|case| (*flag, case)));
+    let cases = CREATED_PATHS.iter().flat_map(|flag| paths.map(|case| (*flag, case)));
     let further = [(flags::ARCHIVE.flag, ("s3://a/b # c", "comment")), (flags::AUDIT_LOG.flag, ("1", "switch"))];
     for (flag, (path, part)) in cases.chain(further) {
         let (config, found) = outcome("", &[(&variable_of(flag.name), path)], "");
