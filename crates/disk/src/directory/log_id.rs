@@ -12,6 +12,7 @@ use crate::{DiskError, Marker, MemberFiles};
 
 pub(super) const FILE: &str = Marker::LogId.name();
 
+/// The digits of the largest `u128`. With a fixed length, the file can be overwritten in place.
 const ID_DIGITS: usize = 39;
 
 #[derive(Clone, Copy)]
@@ -21,6 +22,15 @@ struct LogId {
     /// How often the member has started with this log. 0 means that the first start has written `log-id` in the data
     /// directory, but perhaps not in the log's folder yet.
     starts: u64,
+}
+
+impl LogId {
+    /// Whether the ids are equal, or would be without damage to one byte. The file has no checksum, and cannot get one:
+    /// earlier releases would take it for damage. Two first starts differ in many digits of their nanoseconds.
+    fn may_have_id_of(self, other: Self) -> bool {
+        let digits = |mark: Self| format!("{:0ID_DIGITS$}", mark.id).into_bytes();
+        std::iter::zip(digits(self), digits(other)).filter(|(one, other)| one != other).count() <= 1
+    }
 }
 
 impl std::fmt::Display for LogId {
@@ -94,17 +104,12 @@ impl Marks {
     pub(super) fn are_of_different_members(&self, mut earlier: impl Iterator<Item = Self>) -> bool {
         let Some((data, log)) = self.data.zip(self.log) else { return false };
 
-        // The files have no checksum. A flipped bit changes one digit, whereas the times of two first starts differ in
-        // many.
-        let (data_digits, log_digits) = (data.to_string().into_bytes(), log.to_string().into_bytes());
-        let differing = data_digits.iter().zip(&log_digits).take(ID_DIGITS).filter(|(data, log)| data != log).count();
-
         // A repair gives the member a new id. If one disk then goes back to an earlier copy, the other disk still has
         // the earlier id among the files that the repair has moved aside.
         let has_id = |mark: Option<LogId>, id| mark.is_some_and(|mark| mark.id == id);
         let is_from_before_repair = earlier.any(|earlier| has_id(earlier.log, data.id) || has_id(earlier.data, log.id));
 
-        differing > 1 && !is_from_before_repair
+        !data.may_have_id_of(log) && !is_from_before_repair
     }
 }
 
