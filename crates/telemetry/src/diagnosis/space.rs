@@ -128,12 +128,16 @@ fn free_space(cluster: &Cluster) -> Option<Finding> {
     let has_much = |member: &&Member| free(&member.activity) >= FREE_BYTES_MIN.max(member.activity.db_size / 2);
     let members: Vec<&Member> = cluster.answering().filter(has_much).collect();
     let most = members.iter().max_by_key(|member| free(&member.activity))?;
+    let others = match members.len() - 1 {
+        0 => String::new(),
+        1 => " So does the file of one other member.".to_owned(),
+        others => format!(" So do the files of {others} other members."),
+    };
     let summary = format!(
-        "The database file of {} has {} of free space ({} in total){}.",
+        "The database file of {} has {} of free space ({} in total).{others}",
         most.name,
         bytes(free(&most.activity)),
         bytes(most.activity.db_size),
-        if members.len() > 1 { format!(", as do {} other members", members.len() - 1) } else { String::new() }
     );
     Some(Finding::notice(Cause::FreeSpace, Subject::Cluster, summary))
 }

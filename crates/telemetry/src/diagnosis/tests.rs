@@ -278,11 +278,11 @@ fn starts_and_handovers_are_no_alarm() {
 
 #[test]
 fn space() {
-    check("database-nearly-full", &["m2 use 85 % of their quota (1.7 GB of 2.0 GB)"], |members| {
+    check("database-nearly-full", &["m2 uses 85 % of its quota (1.7 GB of 2.0 GB)"], |members| {
         members[1].db_size = 1_800_000_000;
         members[1].db_size_in_use = 1_700_000_000;
     });
-    let words = ["m1 has 5.8 GB of free space (6.0 GB in total), as do 1 other members", "defrag --cluster"];
+    let words = ["m1 has 5.8 GB of free space (6.0 GB in total). So does the file of one other member.", "defrag --cluster"];
     check("free-space", &words, |members| {
         members[0].db_size = 6_000_000_000;
         members[1].db_size = 5_000_000_000;

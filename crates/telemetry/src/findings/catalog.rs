@@ -205,7 +205,7 @@ pub fn entry(cause: Cause) -> Entry {
             "Delete what is not needed, then run `kvorumctl compaction` with the current revision: the alarm ends by \
              itself.")
             .explains(&[DatabaseNearlyFull, DatabaseFillsUp, FailingRequests, FreeSpace]).cluster_wide(),
-        DatabaseNearlyFull => row("The data use most of their quota.",
+        DatabaseNearlyFull => row("The database uses most of its quota.",
             "Compact the history (--auto-compaction-retention does it regularly) and delete what is not needed, or \
              raise --quota-backend-bytes on all members."),
         DatabaseFillsUp => row("The data grow steadily, and will reach their quota.",
@@ -364,7 +364,7 @@ mod tests {
 
 [`kvorumctl why`](../problems/slow.md) gives each finding one of these causes. Their names do not change \
 between versions. A finding has the
-figures, and often more exact advice. [How `why` judges](diagnosis.md) has the thresholds.
+figures, and often more exact advice. [Another page](diagnosis.md) has the rules and thresholds.
 
 | cause | meaning | remedy |
 |---|---|---|

@@ -95,7 +95,7 @@ fn state(reserve: &Reserve, rule: &Rule, member: &str) -> String {
     match rule.measure {
         _ if rule.cause == Cause::DatabaseNearlyFull => {
             let percent = used.saturating_mul(100) / limit.max(1);
-            format!("The data of {member} use {percent} % of their quota ({} of {})", bytes(used), bytes(limit))
+            format!("The database of {member} uses {percent} % of its quota ({} of {})", bytes(used), bytes(limit))
         }
         Measure::Bytes | Measure::Count => {
             let place = if detail.is_empty() { name.clone() } else { format!("{name}, {detail}") };
