@@ -1,12 +1,13 @@
 //! How much memory the process may use, and the budgets that follow from that limit. The limit is the smallest of the
-//! machine's memory, the limits of the process's control group and its ancestors (cgroup v1 and v2), and the process's
-//! resource limits. A source that is missing or unreadable is ignored.
+//! machine's memory, the limits of the process's cgroup and its ancestors (v1 and v2), the process's resource limits,
+//! and `--memory-limit-bytes`. A source that is missing or unreadable is ignored.
 
 use std::path::{Path, PathBuf};
 
 use kvorum_replica::limits::DATABASE_BACKLOG_BYTES_MAX;
 use rustix::process::{Resource, getrlimit};
 
+use crate::StoreConfig;
 use crate::limits::{
     DEFAULT_VALUE_BUDGET_BYTES_MAX, LOG_MEMORY_DIVISOR, LOG_SEGMENTS_PER_SNAPSHOT_MAX, ProposalLimits,
     RESERVED_MEMORY_BYTES, VALUE_MEMORY_DIVISOR,
@@ -15,6 +16,9 @@ use crate::limits::{
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 
+/// The lowest `--memory-limit-bytes`. No member runs in less, so a lower number was meant in another unit.
+pub(crate) const GIVEN_LIMIT_BYTES_MIN: u64 = 32 * MIB;
+
 /// How a member divides its memory. `docs/memory.md` has examples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryPlan {
@@ -22,11 +26,12 @@ pub struct MemoryPlan {
 }
 
 impl MemoryPlan {
-    pub fn of_this_process() -> Self {
-        Self { limit: limit_bytes() }
+    /// The plan for the limit that the system shows now, or for `given_limit` if that is lower.
+    pub fn find(given_limit: Option<u64>) -> Self {
+        Self { limit: found_limit_bytes().min(given_limit.unwrap_or(u64::MAX)) }
     }
 
-    /// What no client can take: the program, raft's log, writes on their way into the database, and a restart.
+    /// Memory reserved for the binary, the Raft log, uncommitted writes and WAL replay.
     pub fn reserve(self) -> u64 {
         (64 * MIB + self.limit / 8).min(self.limit / 8 * 5)
     }
@@ -70,6 +75,16 @@ impl MemoryPlan {
         (self.limit / 7).min(ProposalLimits::default().bytes as u64) as usize
     }
 
+    /// The default of `--value-budget-bytes`.
+    pub fn default_value_budget(self) -> u64 {
+        (self.limit.saturating_sub(RESERVED_MEMORY_BYTES) / VALUE_MEMORY_DIVISOR).min(DEFAULT_VALUE_BUDGET_BYTES_MAX)
+    }
+
+    /// Bytes of the log after which a snapshot is due.
+    pub fn log_bytes_max(self, segment_bytes: u64) -> u64 {
+        segment_bytes.saturating_mul(LOG_SEGMENTS_PER_SNAPSHOT_MAX).min(self.limit / LOG_MEMORY_DIVISOR)
+    }
+
     /// Whether the reserve is too small for what the allocator takes to be faster: huge pages, and freed memory.
     pub fn is_tight(self) -> bool {
         self.limit < 2048 * MIB
@@ -78,6 +93,14 @@ impl MemoryPlan {
     /// HTTP/2's window of a stream: how much of a request its client sends before the member has granted memory for it.
     pub fn stream_window(self) -> u32 {
         (self.limit / 4096).clamp(64 * KIB, MIB) as u32
+    }
+}
+
+impl StoreConfig {
+    /// Reads several files, because the limit can change while the member runs.
+    #[doc(hidden)]
+    pub fn memory_plan(&self) -> MemoryPlan {
+        MemoryPlan::find(self.memory_limit_bytes)
     }
 }
 
@@ -90,25 +113,25 @@ pub fn anonymous_bytes() -> Option<u64> {
     Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
-/// The default of `--value-budget-bytes`.
-pub fn default_value_budget_bytes() -> u64 {
-    value_budget_bytes(limit_bytes())
-}
-
-/// Bytes of the log after which a snapshot is due.
-pub fn log_bytes_max(segment_bytes: u64) -> u64 {
-    segment_bytes.saturating_mul(LOG_SEGMENTS_PER_SNAPSHOT_MAX).min(limit_bytes() / LOG_MEMORY_DIVISOR)
-}
-
-/// The memory that the process may use; `u64::MAX` if that is unknown.
-pub fn limit_bytes() -> u64 {
+/// The memory that the system lets the process use; `u64::MAX` if that is unknown.
+fn found_limit_bytes() -> u64 {
     let heap_share = getrlimit(Resource::As).current.map(|bytes| bytes / kvorum_disk::lmdb::ADDRESS_SPACE_SHARES);
-    let limits = [machine_bytes(), control_group_bytes(Path::new("/")), getrlimit(Resource::Data).current, heap_share];
+    let limits = [
+        machine_bytes(),
+        // An LXC container may not see the cgroup with its limit. lxcfs then shows the limit only in this file.
+        total_in(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default()),
+        control_group_bytes(Path::new("/")),
+        getrlimit(Resource::Data).current,
+        heap_share,
+    ];
     limits.into_iter().flatten().min().unwrap_or(u64::MAX)
 }
 
-fn value_budget_bytes(limit_bytes: u64) -> u64 {
-    (limit_bytes.saturating_sub(RESERVED_MEMORY_BYTES) / VALUE_MEMORY_DIVISOR).min(DEFAULT_VALUE_BUDGET_BYTES_MAX)
+/// The total memory according to the content of `/proc/meminfo`.
+fn total_in(meminfo: &str) -> Option<u64> {
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kibibytes: u64 = total.strip_suffix("kB")?.trim().parse().ok()?;
+    kibibytes.checked_mul(KIB).filter(|bytes| *bytes > 0)
 }
 
 #[allow(unsafe_code)]
@@ -193,9 +216,22 @@ mod tests {
 
     #[test]
     fn the_value_budget_follows_the_memory() {
-        let budgets = [0, 256, 512, 1024, 4096, 65_536].map(|limit| value_budget_bytes(limit * MIB) / MIB);
+        let budgets = [0, 256, 512, 1024, 4096, 65_536]
+            .map(|limit| MemoryPlan { limit: limit * MIB }.default_value_budget() / MIB);
         assert_eq!(budgets, [0, 0, 64, 192, 960, 2048]);
-        assert!(limit_bytes() <= machine_bytes().expect("the system knows its memory"));
+    }
+
+    #[test]
+    fn the_lowest_limit_counts() {
+        let machine = machine_bytes().expect("the system knows its memory");
+        assert!(MemoryPlan::find(None).limit <= machine && MemoryPlan::find(Some(2 * machine)).limit <= machine);
+        assert_eq!(MemoryPlan::find(Some(GIVEN_LIMIT_BYTES_MIN)).limit, GIVEN_LIMIT_BYTES_MIN);
+    }
+
+    #[test]
+    fn lxcfs_shows_a_hidden_limit_as_the_total_memory() {
+        assert_eq!(total_in("MemTotal:         262144 kB\nMemFree:          240000 kB\n"), Some(256 * MIB));
+        assert_eq!([total_in(""), total_in("MemTotal: 0 kB"), total_in("MemTotal: much")], [None; 3]);
     }
 
     /// `files` are below the mount point `/cg`.

@@ -14,6 +14,7 @@ use kvorum_telemetry::log::{Level, LogConfig, Value as LogValue};
 
 use super::arguments::Values;
 use super::flags::{self, Nanoseconds};
+use super::memory::MemoryPlan;
 use super::misconfiguration::review;
 use super::types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, RequestsConfig, StoreConfig};
 use super::{
@@ -272,6 +273,8 @@ impl Config {
             negative if negative < 0 => None,
             bytes => Some(bytes.unsigned_abs()),
         };
+        let memory_limit_bytes = Some(values.get(&flags::MEMORY_LIMIT_BYTES)).filter(|bytes| *bytes > 0);
+        let memory = MemoryPlan::find(memory_limit_bytes);
         let mut client_tls = tls::client_options(values)?;
         extras.apply(&mut client_tls);
         let discovery = DiscoveryConfig::from_values(values, extras.discovery.clone());
@@ -338,9 +341,10 @@ impl Config {
             store: StoreConfig {
                 quota_backend_bytes: quota,
                 no_quota_value: values.get(&flags::QUOTA_BACKEND_BYTES).min(-1),
+                memory_limit_bytes,
                 value_budget_bytes: match values.is_given(&flags::VALUE_BUDGET_BYTES) {
                     true => values.get(&flags::VALUE_BUDGET_BYTES),
-                    false => crate::memory::default_value_budget_bytes(),
+                    false => memory.default_value_budget(),
                 },
                 auto_compaction: AutoCompaction::Off,
                 auto_reclaim: values.get(&flags::AUTO_RECLAIM),
@@ -391,10 +395,7 @@ impl Config {
                 cors: values.get(&flags::CORS),
                 host_whitelist: values.get(&flags::HOST_WHITELIST),
                 connection_limits: ConnectionLimits::default(),
-                proposal_limits: ProposalLimits {
-                    bytes: crate::memory::MemoryPlan::of_this_process().proposal_bytes(),
-                    ..ProposalLimits::default()
-                },
+                proposal_limits: ProposalLimits { bytes: memory.proposal_bytes(), ..ProposalLimits::default() },
                 copy_limits: CopyLimits::default(),
             },
             traces: values.get(&flags::ENABLE_DISTRIBUTED_TRACING).then(|| TracesConfig {

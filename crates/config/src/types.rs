@@ -136,6 +136,8 @@ pub struct StoreConfig {
     /// The number that is reported as the quota if there is no quota: the negative value of `--quota-backend-bytes`.
     #[doc(hidden)]
     pub no_quota_value: i64,
+    /// The memory that the whole process may use; `None`: what its cgroup and its machine allow.
+    pub memory_limit_bytes: Option<u64>,
     /// Memory for current values; others are read from the backend. 0 keeps none in memory.
     pub value_budget_bytes: u64,
     pub auto_compaction: AutoCompaction,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvorum_base::golang::quote;
 use kvorum_base::urls::{self, Scheme, Url};
 
+use super::memory::GIVEN_LIMIT_BYTES_MIN;
 use super::types::Config;
 use super::{ConfigError, Mistake, error, flags};
 
@@ -74,6 +75,11 @@ impl Config {
         if self.listen.advertise_client_urls.is_empty() {
             let message = "--advertise-client-urls is required when --listen-client-urls is set explicitly".to_owned();
             return Err(ConfigError { message, mistake: Some(Mistake::ClientUrlNotAdvertised) });
+        }
+        if let Some(bytes) = self.store.memory_limit_bytes.filter(|bytes| *bytes < GIVEN_LIMIT_BYTES_MIN) {
+            return error(format!(
+                "--memory-limit-bytes {bytes} is too low: give bytes, such as 268435456 for 256 MiB"
+            ));
         }
         if let Some(traces) = &self.traces {
             traces.check_sampling_rate().map_err(|reason| {

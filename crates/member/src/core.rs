@@ -53,7 +53,6 @@ use kvorum_auth::{Authenticator, Identity};
 use kvorum_base::clock::{ExactTime, MemberTime};
 use kvorum_base::ids::to_hex;
 use kvorum_base::repeats::NEVER_OMITTED;
-use kvorum_config::memory::MemoryPlan;
 use kvorum_config::{ClusterConfig, FeatureGates, RequestsConfig, StoreConfig};
 use kvorum_disk::Wal;
 use kvorum_node::RequestIds;
@@ -272,7 +271,7 @@ impl Core {
         let batch_limit = usize::try_from(config.store.backend_batch_limit).unwrap_or(usize::MAX).max(1);
         let schedule = CommitSchedule::new(config.store.backend_batch_interval, batch_limit);
         let backend = BackendProgress::new(schedule, raft.database_backlog_bytes_max());
-        let budget = Arc::new(Budget::new(MemoryPlan::of_this_process(), reader.resident(), workers));
+        let budget = Arc::new(Budget::new(config.store.memory_plan(), reader.resident(), workers));
         Self {
             config,
             reader,

@@ -9,7 +9,6 @@ use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use kvorum_auth::Authenticator;
 use kvorum_base::urls::Url;
-use kvorum_config::memory::MemoryPlan;
 use kvorum_config::{Config, Misconfiguration};
 use kvorum_disk::{LmdbBackend, RealFileSystem, SnapDirectory};
 use kvorum_front::resources::Resources;
@@ -44,7 +43,7 @@ pub fn core(config: &Config, replica: ReplicaParts, backend: &LmdbBackend, authe
 
     let parts = CoreParts {
         audit: audit(config, &replica, &metrics),
-        archive: config.archive.as_ref().map(|_| ArchiveTap::default()),
+        archive: config.archive.as_ref().map(|_| ArchiveTap::new(config.store.memory_plan())),
         publisher: WatchPublisher::new(replica.reader.revision()),
         metrics,
         authenticator,
@@ -159,7 +158,7 @@ pub fn peer_config(config: &Config, own: &CoreConfig, dialer: &Dialer, connectio
         dialer: dialer.clone(),
         connections_max,
         head_time: config.requests.connection_limits.peer_head_time,
-        write_bytes_max: Budget::log_room_of(MemoryPlan::of_this_process()),
+        write_bytes_max: Budget::log_room_of(config.store.memory_plan()),
     }
 }
 

@@ -22,6 +22,7 @@ use kvorum_member::housekeeping::required_auth::RequiredAuth;
 use kvorum_member::integrity::corruption::{self, CoreView};
 use kvorum_member::integrity::repair::RepairFiles;
 use kvorum_member::integrity::replay_check;
+use kvorum_member::process::huge_pages;
 use kvorum_member::recovery::misplaced_data::MisplacedDataCheck;
 use kvorum_member::replication::peer_bridge::PeerBridge;
 use kvorum_member::storage::background::BackendThread;
@@ -95,6 +96,7 @@ pub struct Connected<'a> {
 /// Checks the settings and the format of the data directory. Changes nothing.
 pub fn check(config: &Config) -> Result<Checked<'_>, StartError> {
     let shares = descriptor_shares::shares().map_err(StartError::of)?;
+    huge_pages::forgo_if_tight(config.store.memory_plan());
     let archive = archive_settings::destination(config).map_err(|error| StartError::of(format_args!("{error:#}")))?;
     let required_auth = RequiredAuth::of(config).map_err(StartError::of)?;
 

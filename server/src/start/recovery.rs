@@ -12,7 +12,7 @@ use kvorum_cluster::bootstrap::{self, BootstrapPlan};
 use kvorum_cluster::forced::{self, Forced};
 use kvorum_cluster::lost_majority::seats;
 use kvorum_cluster::survey::Resumption;
-use kvorum_config::{ClusterState, Config, memory};
+use kvorum_config::{ClusterState, Config};
 use kvorum_disk::directory::log_id;
 use kvorum_disk::file::sync_name;
 use kvorum_disk::history::HistoryFile;
@@ -146,7 +146,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<(
     let mut consensus =
         Consensus::new(&consensus_config, start.start).map_err(|error| StartError::new("raft", error))?;
     consensus.limit_log_window(clamp(config.files.snapshot_catchup_entries));
-    let write_stage = memory::MemoryPlan::of_this_process().write_stage();
+    let write_stage = config.store.memory_plan().write_stage();
     consensus.limit_log_window_bytes(2 * write_stage);
     consensus.limit_inflight_bytes(4 * write_stage);
     if !replay::can_rebuild(&files, &settings) {
@@ -221,7 +221,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<(
             file_system,
             wal_directory: config.effective_wal_dir(),
             count: config.files.snapshot_count,
-            log_bytes_max: memory::log_bytes_max(config.files.wal_segment_bytes),
+            log_bytes_max: config.store.memory_plan().log_bytes_max(config.files.wal_segment_bytes),
             segment_bytes: config.files.wal_segment_bytes,
             kept: FileRetention {
                 segments: clamp(config.files.max_wals),

@@ -88,6 +88,7 @@ const GUARDS: &[Guard] = {
         row(&flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY, WhenOff),
         // Tuning.
         row(&flags::SELF_SIGNED_CERT_VALIDITY, Never),
+        row(&flags::MEMORY_LIMIT_BYTES, Never),
         row(&flags::VALUE_BUDGET_BYTES, Never),
         row(&flags::WAL_SEGMENT_BYTES, Never),
         row(&flags::CONNECTION_THREADS, Never),

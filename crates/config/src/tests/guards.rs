@@ -235,7 +235,7 @@ fn every_flag_that_etcd_lacks_applies_beside_a_file() {
         _ if flag.is(&flags::CERTS_DIR) => certificates.path().display().to_string(),
         _ if flag.is(&flags::AUDIT_LOG_ROTATION_CONFIG_JSON) => r#"{"maxsize":7}"#.to_owned(),
         Kind::Bool => (flag.default == "false").to_string(),
-        Kind::Unsigned => "7777777".to_owned(),
+        Kind::Unsigned => "77777777".to_owned(),
         _ => samples(flag)[0].to_owned(),
     };
     let own = || FLAGS.iter().filter(|flag| flag.group == Group::Own);

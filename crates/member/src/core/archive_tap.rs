@@ -32,14 +32,12 @@ pub struct ArchiveTap {
     copy_missing_since: Mutex<Option<Instant>>,
 }
 
-impl Default for ArchiveTap {
-    fn default() -> Self {
-        let tail = Arc::new(Tail::new(TAIL_BYTES_DEFAULT.min(8 * MemoryPlan::of_this_process().write_stage())));
+impl ArchiveTap {
+    pub fn new(memory: MemoryPlan) -> Self {
+        let tail = Arc::new(Tail::new(TAIL_BYTES_DEFAULT.min(8 * memory.write_stage())));
         Self { tail, clock: Arc::default(), archiver: OnceLock::new(), copy_missing_since: Mutex::default() }
     }
-}
 
-impl ArchiveTap {
     /// Adds the changes of applied entries to the tail, the in-memory buffer from which the archive is written.
     /// `fingerprints` has the checksum of each entry in `changes`.
     ///

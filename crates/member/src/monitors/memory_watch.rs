@@ -38,7 +38,7 @@ async fn keep_measuring(core: &Core) {
     let warnings = RepeatLimit::per_minute(1);
     loop {
         // The limit can change, as when a pod is resized. Reading it takes several files.
-        let plan = MemoryPlan::of_this_process();
+        let plan = core.config.store.memory_plan();
         let read_at = Instant::now();
         while read_at.elapsed() < MEASURING_INTERVAL {
             let mut measured = measure(core, plan);

@@ -16,6 +16,13 @@ pub fn postpone() {
     IS_POSTPONED.store(set_disabled(true), Ordering::Relaxed);
 }
 
+/// With little memory, keeps huge pages off for good.
+pub fn forgo_if_tight(memory: MemoryPlan) {
+    if memory.is_tight() {
+        IS_POSTPONED.store(false, Ordering::Relaxed);
+    }
+}
+
 /// Undoes [`postpone`].
 pub fn allow() {
     if IS_POSTPONED.swap(false, Ordering::Relaxed) {
@@ -29,11 +36,10 @@ pub fn allow_for_index(index_bytes: u64, file_bytes: u64) {
     allow_if_large(file_bytes.min(4 * index_bytes));
 }
 
-/// Allows huge pages if the process is large, or will be once it has taken `expected_bytes` more. With little memory,
-/// they stay off for good.
+/// Allows huge pages if the process is large, or will be once it has taken `expected_bytes` more.
 pub fn allow_if_large(expected_bytes: u64) {
     if IS_POSTPONED.load(Ordering::Relaxed) && anonymous_bytes().unwrap_or(0) + expected_bytes >= MEMORY_BYTES_MIN {
-        if MemoryPlan::of_this_process().is_tight() { IS_POSTPONED.store(false, Ordering::Relaxed) } else { allow() }
+        allow();
     }
 }
 

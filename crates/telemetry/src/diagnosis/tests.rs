@@ -282,7 +282,8 @@ fn space() {
         members[1].db_size = 1_800_000_000;
         members[1].db_size_in_use = 1_700_000_000;
     });
-    let words = ["m1 has 5.8 GB of free space (6.0 GB in total). So does the file of one other member.", "defrag --cluster"];
+    let words =
+        ["m1 has 5.8 GB of free space (6.0 GB in total). So does the file of one other member.", "defrag --cluster"];
     check("free-space", &words, |members| {
         members[0].db_size = 6_000_000_000;
         members[1].db_size = 5_000_000_000;

@@ -127,7 +127,7 @@ pub(super) fn check_memory(config: &Config, sizes: Option<Sizes>, findings: &mut
     {
         findings.refuse(reason);
     }
-    report_memory(memory::limit_bytes(), config.store.value_budget_bytes, sizes, findings);
+    report_memory(config.store.memory_plan().limit, config.store.value_budget_bytes, sizes, findings);
 }
 
 fn report_memory(limit: u64, budget: u64, sizes: Option<Sizes>, findings: &mut Findings<'_>) {
