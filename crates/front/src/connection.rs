@@ -36,7 +36,7 @@ use crate::limits::{
 use crate::services::watch::WatchStreams;
 use crate::transport::{
     Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns, MessageReader, Payload,
-    Port, PortContent, Responder, Status, deadline_reached, gather,
+    Port, PortContent, ReceiveWindows, Responder, Status, deadline_reached, gather,
 };
 use crate::turning_away::{self, is_diagnosis};
 
@@ -178,7 +178,7 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let mut settings_due = Some(Box::pin(tokio::time::sleep(config.limits.preface_time)));
     let (bodies, inflating, watches, has_snapshot) = Default::default();
     let mut connection_context = ConnectionContext { http, bodies, inflating, watches, outlasts_outage, has_snapshot };
-    let mut window = CONNECTION_WINDOW_BYTES;
+    let mut windows = ReceiveWindows::default();
     let end = poll_fn(|context| {
         if !stopping && shutdown.as_mut().poll(context).is_ready() {
             stopping = true;
@@ -198,13 +198,11 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
         if keepalive.poll_unresponsive(context, || flusher.last_read()).is_ready() {
             return Poll::Ready(CloseReason::Closed);
         }
-        // Requests that wait for memory must not take the window of those that have it.
-        let wanted = CONNECTION_WINDOW_BYTES + connection_context.http.account.paused_window().min(1 << 30);
-        if std::mem::replace(&mut window, wanted) != wanted {
-            connection.set_target_window_size(wanted);
-        }
         let ended = accept(&connection_context, &mut connection, &flusher, context);
         connection_context.watches.poll(context);
+        if !ended && windows.adapt(&mut connection, &connection_context.http.account, &connection_context.bodies) {
+            context.waker().wake_by_ref();
+        }
         if !flusher.check_pings(|| connection.has_streams()) {
             return Poll::Ready(CloseReason::TooManyPings);
         }

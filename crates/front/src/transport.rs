@@ -7,6 +7,7 @@
 //!   it.
 //! - [`socket`] gathers writes into few system calls. [`payload`] and [`incomplete_message`] count the memory of
 //!   a slow client, and [`inflate_turns`] limits how much time its compressed requests take.
+//! - [`receive_windows`] decides how much a client may send before the member reads it.
 
 mod browser_access;
 mod call;
@@ -16,6 +17,7 @@ mod incomplete_message;
 mod inflate_turns;
 mod payload;
 mod port;
+mod receive_windows;
 mod reply_channel;
 mod socket;
 mod stream_meter;
@@ -31,6 +33,7 @@ pub use incomplete_message::IncompleteMessage;
 pub use inflate_turns::InflateTurns;
 pub use payload::Payload;
 pub use port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
+pub use receive_windows::ReceiveWindows;
 pub use reply_channel::{ReplyPart, ReplyReceiver};
 pub use socket::{Flusher, GatheringSocket, gather};
 pub use stream_meter::StreamMeter;

@@ -7,6 +7,7 @@
 //! - [`waiting_line`] orders the calls that wait.
 //! - [`log_window`] keeps the log short, so that writes wait where they can take turns.
 //! - [`turns`] limits work whose memory is not known in advance.
+//! - [`wide_window`] lets large requests arrive in one round trip while memory is plentiful.
 //! - [`reports`] tells `why` and the metrics who holds memory and who waits.
 //! - [`stranded`] estimates the freed memory that the allocator cannot return.
 
@@ -20,8 +21,10 @@ mod stranded;
 mod tests;
 mod turns;
 mod waiting_line;
+mod wide_window;
 
 pub use account::{Account, Accounts, Charge, Closing, ClosingReason, Grant};
 pub use budget::{Budget, Measurement, Pool, Purpose, danger};
 pub use stranded::Stranded;
 pub use turns::{Turn, Turns};
+pub use wide_window::WideWindow;

@@ -83,6 +83,24 @@ impl Bodies {
     pub fn compact(&self) {
         self.0.lock().retain(|body| body.upgrade().inspect(|backlog| backlog.lock().compact()).is_some());
     }
+
+    /// Makes h2 send the window updates that are due after the initial window has shrunk to `window_bytes`. Returns
+    /// false if no stream shows that window yet, so that the caller must try again.
+    ///
+    /// h2 delays an update while it is small beside the window, and decides again only when data are read. If shrinking
+    /// closes the window, no further data would arrive.
+    pub fn reopen_windows(&self, window_bytes: u32) -> bool {
+        let mut has_shrunk = false;
+        self.0.lock().retain(|body| {
+            let Some(backlog) = body.upgrade() else { return false };
+            let stream = &mut backlog.lock().stream;
+            release(stream, 0);
+            let flow = stream.flow_control();
+            has_shrunk |= flow.available_capacity() + flow.used_capacity() as isize == window_bytes as isize;
+            true
+        });
+        has_shrunk
+    }
 }
 
 /// The body of a request. Its client may send more as the data are read.

@@ -11,6 +11,7 @@ mod frames;
 mod limits;
 mod order;
 mod slow;
+mod windows;
 
 use frames::{Client, DATA, END_HEADERS, END_STREAM, HEADERS};
 

@@ -28,6 +28,7 @@ use super::budget::{Budget, HOLDING_PER_FREE_BYTE, Pool, Purpose, call_bytes};
 use super::ledger::{Counts, Ledger};
 use super::reports::{ThreadReport, largest_sum};
 use super::waiting_line::{SizeClass, WaitingLine};
+use super::wide_window::WideWindow;
 use crate::limits::{LARGE_MESSAGE_BYTES_MIN, SMALL_HOLDING_BYTES, SMALL_SORT_BYTES_MAX, WAITING_CALL_BYTES};
 pub use closing::{Closing, ClosingReason};
 
@@ -104,6 +105,7 @@ impl Accounts {
             moved_bytes: Cell::default(),
             active_at_sweep: self.sweeps.clone(),
             paused_streams: Cell::default(),
+            arriving_requests: Cell::default(),
             stall: Cell::default(),
             closing: Cell::default(),
             has_ended: Cell::default(),
@@ -199,6 +201,8 @@ pub struct Account {
     active_at_sweep: Cell<u64>,
     /// The requests that are not read because they wait for a grant.
     paused_streams: Cell<u32>,
+    /// The large requests that have their grant, and are being read.
+    arriving_requests: Cell<u32>,
     stall: Cell<Stall>,
     closing: Cell<Option<Closing>>,
     has_ended: Cell<bool>,
@@ -327,6 +331,21 @@ impl Account {
     pub fn record_pause(&self, is_paused: bool) {
         self.paused_streams.update(|count| if is_paused { count + 1 } else { count - 1 });
         self.connection.borrow().wake_by_ref();
+    }
+
+    /// Records that a request with a grant has begun or ceased to arrive, and wakes the connection's task.
+    pub fn record_arrival(&self, is_arriving: bool) {
+        self.arriving_requests.update(|count| if is_arriving { count + 1 } else { count - 1 });
+        self.connection.borrow().wake_by_ref();
+    }
+
+    pub fn has_arriving_request(&self) -> bool {
+        self.arriving_requests.get() > 0
+    }
+
+    /// Lets the client send `bytes` of requests without a grant, unless memory is short.
+    pub fn widen(&self, bytes: usize) -> Option<WideWindow> {
+        WideWindow::try_new(&self.all.ledger.budget, bytes)
     }
 
     /// How much of HTTP/2's window for the whole connection the waiting requests may occupy. The connection's task is

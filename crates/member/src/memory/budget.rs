@@ -151,6 +151,8 @@ pub struct Budget {
     /// The size of `log_window`, which every write reads.
     log_window_bytes: AtomicUsize,
     pub(super) held: [AtomicUsize; 5],
+    /// The sum of the connections' [wide windows](super::WideWindow).
+    pub(super) wide_window_bytes: AtomicUsize,
     /// Signals that a waiting call may fit now.
     pub(super) changed: Notify,
     /// Signals that the process is about to run out of memory.

@@ -1,0 +1,32 @@
+//! Limits how many connections may send large requests without a grant at the same time.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Budget;
+
+/// Wide windows together may take one part in this many of the free memory for calls. Grants may take half of that
+/// memory, so a sixth stays for the calls that wait.
+const FREE_BYTES_PER_WINDOW_BYTE: usize = 3;
+
+/// The permission of one connection to have a wide flow-control window, until it is dropped. It is no
+/// [`Charge`](super::Charge), because most clients never fill the window, and must not be rejected or evicted for it.
+pub struct WideWindow {
+    budget: Arc<Budget>,
+    bytes: usize,
+}
+
+impl WideWindow {
+    pub(super) fn try_new(budget: &Arc<Budget>, bytes: usize) -> Option<Self> {
+        let bytes_max = budget.capacity().saturating_sub(budget.call_bytes()) / FREE_BYTES_PER_WINDOW_BYTE;
+        let widened = |before: usize| Some(before + bytes).filter(|after| *after <= bytes_max);
+        budget.wide_window_bytes.fetch_update(Relaxed, Relaxed, widened).ok()?;
+        Some(Self { budget: Arc::clone(budget), bytes })
+    }
+}
+
+impl Drop for WideWindow {
+    fn drop(&mut self) {
+        self.budget.wide_window_bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}

@@ -1,0 +1,94 @@
+//! The flow-control windows for the requests of a member with little memory.
+
+use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
+use kvorum_api::framing::frame_of;
+use kvorum_testkit::client::put;
+use kvorum_testkit::process::Member;
+use kvorum_testkit::tools;
+
+use crate::bursts::open;
+use crate::frames::*;
+
+const NARROW_BYTES: usize = 64 * 1024;
+const FRAME_BYTES: usize = 16 * 1024;
+const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+
+/// A client that counts the window updates for one stream.
+struct Sender {
+    client: Client,
+    stream: u32,
+    updated_bytes: usize,
+}
+
+impl Sender {
+    fn connect(member: &Member) -> Self {
+        let mut client = Client::connect_to(member.url().trim_start_matches("http://"));
+        client.acknowledge();
+        Self { client, stream: 0, updated_bytes: 0 }
+    }
+
+    /// Sends a request in two flights, whatever its size, and returns when the windows are narrow again.
+    fn send_large(&mut self, stream: u32, method: &str, message: &[u8]) {
+        (self.stream, self.updated_bytes) = (stream, 0);
+        self.client.send_bytes(&open(stream, method));
+        let (first, rest) = message.split_at(NARROW_BYTES);
+        first.chunks(FRAME_BYTES).for_each(|data| self.client.send(DATA, 0, stream, data));
+        assert!(self.until_new_window() >= message.len());
+        rest.chunks(FRAME_BYTES).for_each(|data| self.client.send(DATA, 0, stream, data));
+        assert_eq!(self.until_new_window(), NARROW_BYTES);
+    }
+
+    fn until_new_window(&mut self) -> usize {
+        loop {
+            let frame = self.next();
+            if let (SETTINGS, Some(size)) = (frame.kind, frame.payload.strip_prefix(&INITIAL_WINDOW_SIZE)) {
+                self.client.send(SETTINGS, ACK, 0, &[]);
+                return number(size);
+            }
+        }
+    }
+
+    fn next(&mut self) -> Frame {
+        let frame = self.client.next();
+        assert!(![RST_STREAM, GOAWAY].contains(&frame.kind), "{:?}", frame.payload);
+        if (frame.kind, frame.stream) == (WINDOW_UPDATE, self.stream) {
+            self.updated_bytes += number(&frame.payload);
+        }
+        frame
+    }
+}
+
+fn number(bytes: &[u8]) -> usize {
+    u32::from_be_bytes(bytes.try_into().expect("four bytes")) as usize
+}
+
+fn small_member() -> Member {
+    Member::start(&tools::kvorum(), &["--memory-limit-bytes=268435456"]).expect("the member starts")
+}
+
+#[test]
+fn the_rest_of_a_large_request_takes_one_round_trip() {
+    let member = small_member();
+    let mut sender = Sender::connect(&member);
+    for stream in [1, 3, 5] {
+        sender.send_large(stream, "KV/Put", &frame_of(&put("key", vec![7; 1_400_000])));
+        sender.client.send(DATA, END_STREAM, stream, &[]);
+    }
+    let version = || kvorum_testkit::http::post(member.url(), "/v3/kv/range", r#"{"key":"a2V5","keys_only":true}"#).1;
+    kvorum_testkit::run(kvorum_testkit::wait::until_value("all puts are applied", version, |reply| {
+        reply.contains(r#""version":"3""#)
+    }));
+}
+
+#[test]
+fn a_stream_gets_its_window_back_after_a_large_message() {
+    let member = small_member();
+    let mut sender = Sender::connect(&member);
+    let create = WatchCreateRequest { key: vec![7; 500_000].into(), ..Default::default() };
+    let message = frame_of(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    sender.send_large(1, "Watch/Watch", &message);
+
+    while NARROW_BYTES + sender.updated_bytes <= message.len() {
+        sender.next();
+    }
+}
