@@ -6,6 +6,7 @@
 //!   touches no shared counter.
 //! - [`waiting_line`] orders the calls that wait.
 //! - [`log_window`] keeps the log short, so that writes wait where they can take turns.
+//! - [`slices`] lets small calls pass between the slices of bulk work.
 //! - [`turns`] limits work whose memory is not known in advance.
 //! - [`wide_window`] lets large requests arrive in one round trip while memory is plentiful.
 //! - [`reports`] tells `why` and the metrics who holds memory and who waits.
@@ -16,6 +17,7 @@ mod budget;
 mod ledger;
 mod log_window;
 mod reports;
+mod slices;
 mod stranded;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,7 @@ mod wide_window;
 
 pub use account::{Account, Accounts, Charge, Closing, ClosingReason, Grant};
 pub use budget::{Budget, Measurement, Pool, Purpose, danger};
+pub use slices::end_slice;
 pub use stranded::Stranded;
 pub use turns::{Turn, Turns};
 pub use wide_window::WideWindow;

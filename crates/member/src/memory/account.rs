@@ -437,7 +437,7 @@ impl Charge {
     /// A reply normally keeps its grant. Otherwise a client that reads its replies one after the other could find that
     /// those which it does not read yet have taken all grants.
     pub async fn renew(&mut self, bytes: usize) {
-        tokio::task::yield_now().await;
+        super::end_slice().await;
         if bytes > self.bytes || self.account.budget().headroom(Pool::Memory) == 0 {
             self.set(0);
             *self = self.account.grant(Pool::Memory, bytes).await;

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use kvorum_api::EtcdError;
+use kvorum_member::memory::end_slice;
 use kvorum_member::memory::{Charge, Turn};
 use kvorum_store::{PendingReply, Progress, ReplyPieces};
 
@@ -99,7 +100,7 @@ async fn read(
         progress = match progress {
             Progress::Done => return Ok(Some(pending)),
             Progress::More => {
-                tokio::task::yield_now().await;
+                end_slice().await;
                 pending.advance(RANGE_SLICE_BYTES).map_err(|error| reply.owner.status(&error))?
             }
             Progress::NeedsBackend => {

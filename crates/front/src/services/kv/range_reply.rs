@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvorum_member::memory::end_slice;
 use kvorum_member::memory::{Charge, Pool, Turn};
 use kvorum_store::{PendingReply, Progress, RangeCursor, RangeMeasurement, RangeReply};
 
@@ -137,7 +138,7 @@ async fn finish(
 /// [`collect_range`] then does.
 async fn measure(reply: &mut StoreReply, mut rest: RangeMeasurement) -> Option<usize> {
     while !rest.advance(MEASURE_SLICE_KEYS)? {
-        tokio::task::yield_now().await;
+        end_slice().await;
         if !reply.should_continue(0).unwrap_or(false) {
             return None;
         }
@@ -247,7 +248,7 @@ async fn collect_range(
                     pieces_bytes += piece.len();
                     pieces.push(piece);
                 }
-                tokio::task::yield_now().await;
+                end_slice().await;
                 progress = cursor.advance(RANGE_SLICE_BYTES).map_err(|error| read_status(&error))?;
             }
             Progress::NeedsBackend => {
