@@ -75,6 +75,12 @@ impl MemoryPlan {
         (self.limit / 7).min(ProposalLimits::default().bytes as u64) as usize
     }
 
+    /// How many connection threads fit by default. Each keeps up to 16 MiB of freed pages and of replies beyond the
+    /// budget, and the reserve has an eighth of the limit for that. Its fixed part covers two threads.
+    pub fn threads_max(self) -> usize {
+        usize::try_from(self.limit / 8 / (16 * MIB)).unwrap_or(usize::MAX).max(2)
+    }
+
     /// The default of `--value-budget-bytes`.
     pub fn default_value_budget(self) -> u64 {
         (self.limit.saturating_sub(RESERVED_MEMORY_BYTES) / VALUE_MEMORY_DIVISOR).min(DEFAULT_VALUE_BUDGET_BYTES_MAX)
@@ -206,6 +212,7 @@ mod tests {
         let plans = [256, 512, 1024, 4096].map(|limit| MemoryPlan { limit: limit * MIB });
         assert_eq!(plans.map(|plan| plan.reserve() / MIB), [96, 128, 192, 576]);
         assert_eq!(plans.map(|plan| plan.index_max() / MIB), [144, 352, 768, 3264]);
+        assert_eq!(plans.map(MemoryPlan::threads_max), [2, 4, 8, 32]);
         for plan in plans {
             for index in (0..=plan.index_max()).step_by(MIB as usize) {
                 let resident = index + plan.values(index);

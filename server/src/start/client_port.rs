@@ -104,13 +104,15 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
     }
 }
 
-/// The number of connection threads: `--connection-threads`, or by default one for each core.
+/// The number of connection threads: `--connection-threads`, or by default one for each core, as far as
+/// memory and file descriptors allow.
 ///
 /// On two cores that also ran the load generator, two threads had up to 1.6 times the throughput of one, for the same
 /// CPU time per request.
 pub fn worker_count(config: &Config) -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     match config.requests.connection_threads {
-        0 => descriptors::default_threads(std::thread::available_parallelism().map_or(1, std::num::NonZero::get)),
+        0 => descriptors::default_threads(cores.min(config.store.memory_plan().threads_max())),
         count => count,
     }
 }
