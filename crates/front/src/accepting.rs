@@ -1,6 +1,7 @@
 //! Accepts client connections and distributes them over the threads. As in etcd, a connection gets no answer during an
 //! ordinary start, nor beyond the limit of connections, so that its client uses another member. Only one that has the
-//! [mark of a diagnosis](Mark::Diagnosis) passes those that wait, and is served nothing else.
+//! [mark of a diagnosis](Mark::Diagnosis) passes those that wait, and is served nothing else. A port for
+//! metrics has some connections of its own, for probes.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -19,7 +20,7 @@ use kvorum_net::diagnosis_mark::Mark;
 use kvorum_net::listener::{Acceptor, Listener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use crate::limits::{CONNECTION_STANDSTILL, DIAGNOSIS_CONNECTIONS_MAX, WAITING_CONNECTIONS_MAX};
+use crate::limits::{CONNECTION_STANDSTILL, DIAGNOSIS_CONNECTIONS_MAX, PROBE_CONNECTIONS_MAX, WAITING_CONNECTIONS_MAX};
 use crate::transport::{Port, PortContent};
 use crate::turning_away::wait_for_first_bytes;
 
@@ -50,6 +51,7 @@ pub fn start(
             Ok(listener) => listener,
             Err(error) => return core.fail(format!("cannot listen on a client port: {error}")),
         };
+        let probes_max = if port.serves == PortContent::Metrics { PROBE_CONNECTIONS_MAX } else { 0 };
         let entrance = Entrance {
             port,
             listener,
@@ -61,6 +63,7 @@ pub fn start(
             permits_max,
             budget: Arc::clone(&core.budget),
             diagnosis_permits: Arc::clone(&diagnosis_permits),
+            probe_permits: Arc::new(Semaphore::new(probes_max)),
             failures: RepeatLimit::per_minute(1),
         };
         tokio::task::spawn_local(Rc::new(entrance).run());
@@ -82,6 +85,7 @@ struct Entrance {
     permits_max: usize,
     budget: Arc<Budget>,
     diagnosis_permits: Arc<Semaphore>,
+    probe_permits: Arc<Semaphore>,
     failures: RepeatLimit,
 }
 
@@ -103,6 +107,7 @@ impl Entrance {
             let permit = tokio::select! {
                 biased;
                 permit = self.permit() => permit,
+                permit = Arc::clone(&self.probe_permits).acquire_owned() => permit.expect("it is never closed"),
                 () = self.accept_beyond_limit(&mut waiting) => continue,
             };
             if let Some(oldest) = waiting.pop_front() {

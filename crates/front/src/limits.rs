@@ -132,6 +132,10 @@ pub const WAITING_CONNECTIONS_MAX: usize = 16;
 pub const DIAGNOSIS_CONNECTIONS_MAX: usize = 8;
 pub const DIAGNOSIS_CONNECTION_TIME_MAX: Duration = Duration::from_secs(30);
 
+/// Connections that each port for metrics and probes serves beyond the limit of client connections. Otherwise a
+/// liveness probe would wait behind clients, and Kubernetes would restart a member that works.
+pub const PROBE_CONNECTIONS_MAX: usize = 8;
+
 /// Entries in one answer of `Keys.ListFolder`.
 pub const FOLDER_ENTRIES_MAX: usize = 1000;
 

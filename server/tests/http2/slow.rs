@@ -160,6 +160,19 @@ fn connections_beyond_the_limit_wait() {
 
 /// A thousand idle connections do not delay active clients, and are closed in the end.
 #[test]
+fn probes_pass_the_clients_that_wait_for_a_connection() {
+    let probes = format!("http://{}", kvorum_testkit::ports::free_address());
+    let member = Member::start_with(|config| {
+        config.requests.connection_limits.client_connections = Some(4);
+        config.listen.listen_metrics_urls = vec![kvorum_embedded::url(&probes)];
+    });
+    let _clients: Vec<TcpStream> = (0..12).map(|_| connect(&member.client_url())).collect();
+    for _ in 0..20 {
+        assert_eq!(kvorum_testkit::http::get(&probes, "/livez").0, 200);
+    }
+}
+
+#[test]
 fn a_thousand_idle_connections() {
     let member = Member::start_with(with_short_head_timeouts);
     // Both ends of each connection use a file descriptor of this process.
