@@ -368,11 +368,16 @@ impl Observer {
     fn client_reserves(&self) -> Vec<Reserve> {
         let Self { core, limits, .. } = self;
         let connections = core.records.activity.connections();
-        let connections_max = core.budget.connections_max().min(limits.client_connections as u64);
+        let (by_memory, by_descriptors) = (core.budget.connections_max(), limits.client_connections as u64);
+        let mut client_port = reserve(Kind::Connections, "client port", connections, by_memory.min(by_descriptors));
+        if by_memory < by_descriptors {
+            client_port.detail = reserves::LIMITED_BY_MEMORY.to_owned();
+        }
+
         let watchers = core.publisher.most_watchers().unsigned_abs();
         let fitting_watchers = (watchers.max(1) as f64 / core.budget.used_share_of_streams()).ceil() as u64;
         let mut all = vec![
-            reserve(Kind::Connections, "client port", connections, connections_max),
+            client_port,
             reserve(Kind::Watchers, "fullest thread", watchers, fitting_watchers.min(limits.thread_watchers as u64)),
         ];
         let peers = self.bridge.transport().map(|transport| transport.connections());

@@ -240,7 +240,7 @@ pub fn entry(cause: Cause) -> Entry {
             "Raise the limit (TasksMax=, the pod's limit of PIDs, `ulimit -u`), or end other processes that share it."),
         TooManyConnections => row("A port is close to its limit of connections.",
             "Find the client that opens so many (`ss -tn`), or raise the limit of open files (`ulimit -n`, \
-             LimitNOFILE=) and restart the member."),
+             LimitNOFILE=) and restart the member. If the memory is the limit, the finding says so."),
         TooManyWatchers => row("A thread is close to its limit of watchers.",
             "Find the client that does not cancel its watches (`kvorumctl top`). One watch of a prefix can replace \
              many."),

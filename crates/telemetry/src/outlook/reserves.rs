@@ -17,6 +17,9 @@ pub const LOG_FILES: &str = "--log-outputs";
 /// The name of the memory for keys, their revisions and leases.
 pub const INDEX: &str = "for its keys";
 
+/// The detail of the client connections, if the memory allows fewer of them than the file descriptors do.
+pub const LIMITED_BY_MEMORY: &str = "limited by its memory";
+
 /// The name of the quota.
 pub const QUOTA: &str = "--quota-backend-bytes";
 
@@ -138,6 +141,9 @@ fn advice(reserve: &Reserve, rule: &Rule) -> &'static str {
             "Move cert.pem and key.pem out of that folder, and restart the member: it generates new ones."
         }
         (Kind::Memory, _) if reserve.name == INDEX => "Allow more memory, or delete keys and compact.",
+        (Kind::Connections, _) if reserve.detail == LIMITED_BY_MEMORY => {
+            "Allow more memory, or find the client that opens so many (`ss -tn`)."
+        }
         (Kind::DiskForCopy, _) => {
             "Enlarge the disk to three times the size of the database, or delete keys and compact."
         }
