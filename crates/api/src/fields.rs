@@ -2,6 +2,8 @@
 
 use prost::encoding::{DecodeContext, WireType, decode_varint, skip_field};
 
+use crate::descriptors::{Fields, Kind};
+
 /// The content of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content<'a> {
@@ -52,6 +54,26 @@ pub fn bytes_fields(mut message: &[u8], number: u64) -> impl Iterator<Item = &[u
 #[must_use]
 pub fn bytes_field(message: &[u8], number: u64) -> Option<&[u8]> {
     bytes_fields(message, number).last()
+}
+
+/// At most how many strings, bytes and nested messages the lists of a message have at all levels. Each takes two bytes
+/// on the wire, and up to hundreds when it is decoded. The type of the message must not contain itself.
+#[must_use]
+pub fn count_list_items(mut message: &[u8], fields: Fields) -> usize {
+    let mut count = 0;
+    while !message.is_empty() {
+        let rest_bytes = message.len();
+        // A more lenient decoder may still read the rest.
+        let Some((number, content)) = take_field(&mut message) else { return count + rest_bytes / 2 };
+        let field = fields.iter().find(|field| u64::from(field.number) == number);
+        if let (Some(field), Content::Bytes(bytes)) = (field, content) {
+            count += usize::from(field.is_list);
+            if let Kind::Message(nested) = field.kind {
+                count += count_list_items(bytes, nested);
+            }
+        }
+    }
+    count
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kvorum_api::descriptors::Described;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, RequestOp, TxnRequest};
-use kvorum_api::fields::{Content, take_field};
+use kvorum_api::fields::{Content, bytes_fields, take_field};
 use prost::Message;
 
 use crate::request_v2;
@@ -21,6 +21,7 @@ use known::{Rules, known_fields};
 /// Maximum nesting depth of transactions from clients. The default stack of a thread is enough to apply them.
 pub const NESTED_TXNS_MAX: usize = 128;
 
+const TXN_COMPARE: u64 = 1;
 const TXN_SUCCESS: u64 = 2;
 const TXN_FAILURE: u64 = 3;
 const OP_TXN: u64 = 4;
@@ -57,6 +58,29 @@ pub fn decode_txn(message: &Bytes) -> Result<TxnRequest, DecodeError> {
         let known = known_fields(message, TxnRequest::FIELDS, Rules::Strict).ok_or(error)?;
         merge_txn(TxnRequest::default(), &Bytes::from(known), NESTED_TXNS_MAX)
     })
+}
+
+/// Whether an encoded transaction certainly has more operations than `ops_max`, as [`crate::check_txn`] counts them.
+/// Decoding takes a hundred times the two bytes of an empty operation, so a large request must be counted first.
+pub fn has_too_many_ops(txn: &[u8], ops_max: usize) -> bool {
+    exceeds(txn, ops_max, NESTED_TXNS_MAX)
+}
+
+fn exceeds(txn: &[u8], ops_max: usize, levels_left: usize) -> bool {
+    let lengths = [TXN_COMPARE, TXN_SUCCESS, TXN_FAILURE].map(|list| bytes_fields(txn, list).count());
+    let Some(ops_left) = ops_max.checked_sub(lengths.into_iter().max().unwrap_or(0)) else { return true };
+    let Some(levels_left) = levels_left.checked_sub(1) else { return false };
+
+    let ops = bytes_fields(txn, TXN_SUCCESS).chain(bytes_fields(txn, TXN_FAILURE));
+    ops.filter_map(nested_txn).any(|nested| exceeds(nested, ops_left, levels_left))
+}
+
+/// The transaction of an encoded operation. Of several requests in one operation, the last one counts.
+fn nested_txn(mut op: &[u8]) -> Option<&[u8]> {
+    match std::iter::from_fn(|| take_field(&mut op)).last()? {
+        (OP_TXN, Content::Bytes(txn)) if op.is_empty() => Some(txn),
+        _ => None,
+    }
 }
 
 /// Decodes a log entry. The two requests for etcd's former v2 store that are still applied, which set the cluster

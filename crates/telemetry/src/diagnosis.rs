@@ -39,6 +39,8 @@ mod suppression;
 mod tests;
 mod warnings;
 
+use kvorum_api::descriptors::Described;
+use kvorum_api::fields::{bytes_fields, count_list_items};
 use kvorum_api::kvorumpb::{ExamineRequest, ExamineResponse, MemberReport};
 
 use crate::findings::Finding;
@@ -75,10 +77,37 @@ const RULES: &[fn(&Cluster) -> Vec<Finding>] = &[
     warnings::findings,
 ];
 
+/// Each report may have a thousand items in its lists, which is several times what a member sends.
+const EXAMINED_ITEMS_MAX: usize = EXAMINED_MEMBERS_MAX * 1024;
+
 /// A request with a list of this length, which would make the diagnosis slow.
 #[derive(Debug, thiserror::Error)]
 #[error("a diagnosis takes at most {EXAMINED_MEMBERS_MAX} members or endpoints, not {0}")]
 pub struct TooLong(usize);
+
+/// Why a request is rejected before it is decoded.
+#[derive(Debug, thiserror::Error)]
+pub enum TooLarge {
+    #[error(transparent)]
+    List(#[from] TooLong),
+    #[error("the lists in a diagnosis take at most {EXAMINED_ITEMS_MAX} items together, not {0}")]
+    Items(usize),
+}
+
+/// Checks an encoded [`ExamineRequest`]. A megabyte of empty reports would take hundreds of megabytes when decoded.
+pub fn check_encoded(message: &[u8]) -> Result<(), TooLarge> {
+    const REPORTS: u64 = 2;
+    const SILENT_ENDPOINTS: u64 = 3;
+    let length = bytes_fields(message, REPORTS).count().max(bytes_fields(message, SILENT_ENDPOINTS).count());
+    if length > EXAMINED_MEMBERS_MAX {
+        return Err(TooLong(length).into());
+    }
+
+    match count_list_items(message, ExamineRequest::FIELDS) {
+        items if items > EXAMINED_ITEMS_MAX => Err(TooLarge::Items(items)),
+        _ => Ok(()),
+    }
+}
 
 pub fn check(request: &ExamineRequest) -> Result<(), TooLong> {
     let lengths = request.reports.iter().flat_map(list_lengths);

@@ -110,3 +110,24 @@ async fn begin_range(member: &Member, request: &pb::RangeRequest) -> h2::RecvStr
     stream.send_data(frame_of(request), true).expect("sent");
     response.await.expect("a reply").into_body()
 }
+
+#[test]
+fn a_request_past_a_limit_is_rejected_before_it_is_decoded() {
+    const ITEMS: usize = 300_000;
+    let member = Member::start(&tools::kvorum(), &[]).expect("the member starts");
+    let peak = || usage::memory(member.process_id()).expect("the member runs").peak_bytes;
+    let before = peak();
+
+    let items = vec!["{}"; ITEMS].join(",");
+    for (path, body, error) in [
+        ("diagnostics/examine", format!(r#"{{"reports":[{items}]}}"#), "at most 64 members"),
+        ("diagnostics/examine", format!(r#"{{"reports":[{{"slow_requests":[{items}]}}]}}"#), "items together"),
+        ("kv/txn", format!(r#"{{"failure":[{items}]}}"#), "too many operations"),
+        ("kv/txn", format!(r#"{{"success":[{{"request_txn":{{"success":[{items}]}}}}]}}"#), "too many operations"),
+    ] {
+        let (_, reply) = kvorum_testkit::http::post(member.url(), &format!("/v3/{path}"), &body);
+        assert!(reply.contains(error), "{path}: {reply}");
+        let added = peak() - before;
+        assert!(added < 80 * ITEMS as u64, "{added} bytes for {error:?}");
+    }
+}

@@ -59,6 +59,7 @@ impl Diagnostics<'_> {
     }
 
     pub async fn examine(&self, message: Bytes) -> Result<Bytes, Status> {
+        diagnosis::check_encoded(&message).map_err(|reason| Status::new(Code::InvalidArgument, reason.to_string()))?;
         let request: ExamineRequest = decode(&message)?;
         diagnosis::check(&request).map_err(|reason| Status::new(Code::InvalidArgument, reason.to_string()))?;
         let question = (request.accept_recent && !self.may_have_old_users()).then_some((GrpcMethod::Examine, &message));

@@ -15,12 +15,12 @@ use bytes::Bytes;
 use kvorum_api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use kvorum_api::{EtcdError, GrpcMethod, LogIndex};
 use kvorum_member::core::Core;
-use kvorum_member::limits::{SMALL_WRITE_BYTES, WAITING_CALL_BYTES};
+use kvorum_member::limits::{LARGE_MESSAGE_BYTES_MIN, SMALL_WRITE_BYTES, WAITING_CALL_BYTES};
 use kvorum_member::memory::{Charge, Grant, Pool, Purpose};
 use kvorum_replica::Outcome;
 use kvorum_store::{
-    Access, DecodeError, RequestKind, check_delete_range, check_put, check_range, check_txn, decode_txn, is_read_only,
-    is_serializable_txn, put_cost, txn_cost,
+    Access, DecodeError, RequestKind, check_delete_range, check_put, check_range, check_txn, decode_txn,
+    has_too_many_ops, is_read_only, is_serializable_txn, put_cost, txn_cost,
 };
 use kvorum_telemetry::metrics::RequestType;
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
@@ -172,13 +172,17 @@ impl Kv {
     }
 
     fn txn(&self, call: &Call, message: &Bytes, respond: &mut Responder) -> Result<Work, Status> {
+        let ops_max = usize::try_from(self.context.core.config.requests.max_txn_ops).unwrap_or(usize::MAX);
+        if message.len() >= LARGE_MESSAGE_BYTES_MIN && has_too_many_ops(message, ops_max) {
+            return Err(EtcdError::TooManyOps.into());
+        }
+
         let request = decode_txn(message).map_err(|error| match error {
             // etcd counts each nesting level as an operation.
             DecodeError::NestedTooDeeply => EtcdError::TooManyOps.into(),
             DecodeError::Malformed(error) => malformed(&error),
         })?;
-        let max_txn_ops = self.context.core.config.requests.max_txn_ops;
-        check_txn(&request, usize::try_from(max_txn_ops).unwrap_or(usize::MAX))?;
+        check_txn(&request, ops_max)?;
         if is_read_only(&request) {
             return Ok(Work::Read(ReadRequest::Txn(request)));
         }
