@@ -19,6 +19,9 @@ const MIB: u64 = 1024 * KIB;
 /// The lowest `--memory-limit-bytes`. No member runs in less, so a lower number was meant in another unit.
 pub(crate) const GIVEN_LIMIT_BYTES_MIN: u64 = 32 * MIB;
 
+/// What the index may borrow from the reserve. With it, 256 MiB hold the 1.2 million keys that 0.2.0 served.
+const BORROWED_BYTES_MAX: u64 = 24 * MIB;
+
 /// How a member divides its memory. `docs/memory.md` has examples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryPlan {
@@ -51,15 +54,21 @@ impl MemoryPlan {
         self.limit / 16
     }
 
-    /// The size of the index at which writes are refused.
+    /// What the index and the streams may take together. They may borrow from the reserve, whose fixed part is
+    /// seldom used up, as long as the measured process stays below its ceiling.
+    pub fn lasting_max(self) -> u64 {
+        self.shared() + (self.reserve() / 4).min(BORROWED_BYTES_MAX)
+    }
+
+    /// The size of the index at which writes are rejected.
     pub fn index_max(self) -> u64 {
-        self.shared() - self.calls_min()
+        self.lasting_max() - self.calls_min()
     }
 
     /// What cached values may take beside `resident` bytes of keys, connections and watches. The result changes in
     /// steps, because each reduction walks the index.
     pub fn values(self, resident: u64) -> u64 {
-        let left = self.index_max().saturating_sub(resident + self.calls_min());
+        let left = self.shared().saturating_sub(resident + 2 * self.calls_min());
         left - left % (self.limit / 64).max(1)
     }
 
@@ -211,10 +220,10 @@ mod tests {
     fn the_plan_is_that_of_the_manual() {
         let plans = [256, 512, 1024, 4096].map(|limit| MemoryPlan { limit: limit * MIB });
         assert_eq!(plans.map(|plan| plan.reserve() / MIB), [96, 128, 192, 576]);
-        assert_eq!(plans.map(|plan| plan.index_max() / MIB), [144, 352, 768, 3264]);
+        assert_eq!(plans.map(|plan| plan.index_max() / MIB), [168, 376, 792, 3288]);
         assert_eq!(plans.map(MemoryPlan::threads_max), [2, 4, 8, 32]);
         for plan in plans {
-            for index in (0..=plan.index_max()).step_by(MIB as usize) {
+            for index in (0..=plan.shared() - plan.calls_min()).step_by(MIB as usize) {
                 let resident = index + plan.values(index);
                 assert_eq!(plan.reserve() + resident + plan.calls(resident), plan.limit);
             }

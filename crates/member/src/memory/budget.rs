@@ -203,7 +203,8 @@ impl Budget {
         let further_connections = connection_ceiling.saturating_sub(used) / CONNECTION_BYTES;
         self.connections_max.store((connections + further_connections).max(CONNECTIONS_MIN), Relaxed);
 
-        let planned = plan.index_max().min(plan.shared().saturating_sub(stream_bytes)).saturating_sub(withheld_bytes);
+        let planned =
+            plan.index_max().min(plan.lasting_max().saturating_sub(stream_bytes)).saturating_sub(withheld_bytes);
         let at_ceiling = share(store.index_bytes + store.value_bytes + call_bytes, ceiling(plan));
         self.index_max.store(planned.clamp(plan.calls_min(), at_ceiling), Relaxed);
 

@@ -321,7 +321,8 @@ fn a_sort_loses_its_share_only_if_the_process_would_exceed_its_ceiling() {
 fn the_index_gets_what_connections_and_the_allocator_leave() {
     let budget = budget();
     let cases = [
-        ("an ordinary load", 100, 300, 180, 144),
+        ("an ordinary load", 100, 300, 180, 152),
+        ("a full index", 168, 300, 190, 168),
         ("as many idle connections as are accepted", 107, 2_500, 208, 131),
         ("gaps in the allocator's pages", 130, 1, 230, 132),
         ("a program around the member", 1, 1, 250, 16),
