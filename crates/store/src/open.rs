@@ -28,6 +28,7 @@ use crate::kv::write::Uncommitted;
 use crate::lease::{LeaseInfo, Leases};
 use crate::member::Membership;
 use crate::reader::Reader;
+use crate::reader::resident::LEASE_BYTES;
 use crate::shared::SharedStore;
 use crate::{Position, RecordError};
 
@@ -239,6 +240,11 @@ impl Received {
     /// The last log entry whose effects the snapshot includes.
     pub fn applied(&self) -> Position {
         self.loaded.applied()
+    }
+
+    /// What [`crate::Resident::index_bytes`] will be with this snapshot.
+    pub fn index_bytes(&self) -> u64 {
+        self.loaded.index.resident_bytes + self.loaded.lease_table.len() as u64 * LEASE_BYTES
     }
 }
 

@@ -12,6 +12,7 @@ mod settings;
 
 use std::fmt;
 
+use self::data::Stored;
 use kvorum_base::golang::printable;
 use kvorum_config::machine::check_writable;
 
@@ -59,16 +60,18 @@ pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
 
     settings::check(&config, &mut about_settings);
     let stored = data::check(&config, &mut report.about("data"));
-    let members = stored.as_ref().map(|stored| stored.members);
+    let (members, sizes) = match stored {
+        Some(Stored::Etcd { members, sizes }) => (Some(members), sizes),
+        Some(Stored::Kvorum { .. }) | None => (None, None),
+    };
     certificates::check(&config, members, &mut report.about("certificates"));
-    if stored.is_some() {
+    if matches!(stored, Some(Stored::Etcd { .. })) {
         report.about("backups").warn("member/snap/db will be gone: scripts that copy it must use `snapshot save`");
     }
 
-    let sizes = stored.and_then(|stored| stored.sizes);
     resources::check_disk(&config, sizes, &mut report.about("disk"));
     resources::check_quota(&config, sizes, &mut report.about("quota"));
-    resources::check_memory(&config, sizes, &mut report.about("memory"));
+    resources::check_memory(&config, stored, &mut report.about("memory"));
     settings::check_archive(&config, &mut report.about("archive"));
     report
 }

@@ -64,7 +64,7 @@ pub fn take_over_if_etcd(config: &Config, settings: &Settings, tasks: &Tasks) ->
                 conf_state_json: &conf_state::to_json,
                 check_store: &|generation| {
                     check_stored_versions(generation, &places.database()).map_err(|error| error.to_string())?;
-                    check_store(config, generation).map_err(|error| error.to_string())
+                    check_store(config, generation).map(drop).map_err(|error| error.to_string())
                 },
                 progress: &mut |step| progress.report(step),
             })
@@ -143,7 +143,7 @@ fn make_private(folder: &Path) -> io::Result<()> {
 }
 
 /// Checks that the store can be loaded from this database, by reading all of it as the start will.
-pub(super) fn check_store(config: &Config, generation: &Generation) -> Result<(), kvorum_store::OpenError> {
+pub(super) fn check_store(config: &Config, generation: &Generation) -> Result<Received, kvorum_store::OpenError> {
     let store = StoreConfig {
         member_id: MemberId(0),
         value_budget_bytes: 0,
@@ -152,5 +152,5 @@ pub(super) fn check_store(config: &Config, generation: &Generation) -> Result<()
         lease_checkpoint_persist: config.feature_gates.lease_checkpoint_persist,
         learners_max: usize::MAX,
     };
-    Received::read(&store, generation).map(drop)
+    Received::read(&store, generation)
 }

@@ -131,3 +131,27 @@ fn a_request_past_a_limit_is_rejected_before_it_is_decoded() {
         assert!(added < 80 * ITEMS as u64, "{added} bytes for {error:?}");
     }
 }
+
+#[test]
+fn the_check_says_how_much_room_the_stored_keys_leave() {
+    let mut member = Member::start(&tools::kvorum(), &[]).expect("the member starts");
+    run(async {
+        for round in 0..80 {
+            let puts = (0..100).map(|key| put(&format!("{round}/{key:3000}"), ""));
+            let success = puts.map(|put| pb::RequestOp { request: Some(Request::RequestPut(put)) }).collect();
+            member.client().kv().txn(pb::TxnRequest { success, ..Default::default() }).await.expect("the keys are put");
+        }
+    });
+    member.stop();
+
+    let memory_row = |mebibytes: u64| {
+        let mut check = std::process::Command::new(tools::kvorum());
+        check.args(["--check", "--data-dir"]).arg(member.folder().join("data"));
+        let output = check.arg(format!("--memory-limit-bytes={}", mebibytes << 20)).output().expect("the check runs");
+        let report = String::from_utf8_lossy(&output.stdout).into_owned();
+        report.lines().find(|row| row.contains("this process may use")).expect(&report).to_owned()
+    };
+    let (tight, roomy) = (memory_row(48), memory_row(256));
+    assert!(tight.starts_with("warning") && tight.contains("would reject puts"), "{tight}");
+    assert!(roomy.starts_with("ok") && roomy.contains("which leaves"), "{roomy}");
+}

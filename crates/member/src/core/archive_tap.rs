@@ -34,8 +34,13 @@ pub struct ArchiveTap {
 
 impl ArchiveTap {
     pub fn new(memory: MemoryPlan) -> Self {
-        let tail = Arc::new(Tail::new(TAIL_BYTES_DEFAULT.min(8 * memory.write_stage())));
+        let tail = Arc::new(Tail::new(Self::tail_bytes(memory)));
         Self { tail, clock: Arc::default(), archiver: OnceLock::new(), copy_missing_since: Mutex::default() }
+    }
+
+    /// The size of the buffer for changes that are not archived yet.
+    pub fn tail_bytes(memory: MemoryPlan) -> usize {
+        TAIL_BYTES_DEFAULT.min(8 * memory.write_stage())
     }
 
     /// Adds the changes of applied entries to the tail, the in-memory buffer from which the archive is written.

@@ -17,7 +17,7 @@ const CHUNKS_FREED_PER_TURN: usize = 128;
 const SMALL_INDEX_BYTES: u64 = 8 * 1024 * 1024;
 
 /// A lease with its timer, and with the first node of its tree of keys.
-const LEASE_BYTES: u64 = 512;
+pub(crate) const LEASE_BYTES: u64 = 512;
 
 /// An estimate of the store's memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -39,10 +39,10 @@ use kvorum_config::{ClusterState, Config};
 /// How many times a read of etcd's files is tried. A running etcd may change them during a read.
 const READ_ATTEMPTS: usize = 5;
 
-/// What the other checks need to know about etcd's data.
-pub(super) struct Stored {
-    pub members: usize,
-    pub sizes: Option<Sizes>,
+/// What the other checks need to know about the data.
+pub(super) enum Stored {
+    Etcd { members: usize, sizes: Option<Sizes> },
+    Kvorum { index_bytes: u64 },
 }
 
 /// What the buckets for the cluster, its members, alarms and roles hold in a database of etcd.
@@ -69,7 +69,7 @@ enum ReadError {
     Log(WalOpenError),
 }
 
-/// Checks the data directory. Returns `None` unless it holds readable data of etcd.
+/// Checks the data directory. Returns `None` unless its database was read.
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stored> {
     let places = config.member_paths();
     let data_dir = &config.files.data_dir;
@@ -98,10 +98,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
     match directory::find(&places) {
         Ok(DirectoryContents::Etcd) => check_etcd(config, &places, findings),
         Ok(DirectoryContents::Nothing | DirectoryContents::TakenOver) => {
-            if let Err(reason) = check_own(config, &places, findings) {
-                findings.refuse(reason);
-            }
-            None
+            check_own(config, &places, findings).map_err(|reason| findings.refuse(reason)).ok()?
         }
         Err(error) => {
             findings.refuse(error);
@@ -111,7 +108,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) -> Option<Stor
 }
 
 /// Checks a data directory that is Kvorum's or empty, as a start does, but without locking the log.
-fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>) -> Result<(), StartError> {
+fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>) -> Result<Option<Stored>, StartError> {
     let data_dir = shown(&config.files.data_dir);
     for warning in folders::misplaced_logs(config) {
         findings.warn(warning);
@@ -125,7 +122,7 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
             return Err(StartError::of(text));
         }
         findings.confirm(format!("{data_dir} holds data of Kvorum, which were not read because a member runs on them"));
-        return Ok(());
+        return Ok(None);
     }
 
     let backend = LmdbBackend::examine(&places.backend(), &mut |_| {}).map_err(StartError::of)?;
@@ -140,12 +137,14 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
             ClusterState::New => format!("{data_dir} holds no data: the member would start with an empty store"),
         });
         check_first_start(config, findings);
-        return Ok(());
+        return Ok(None);
     };
     let members = log.data.members.len();
+    let mut stored = None;
     match backend.read_only().map_err(StartError::of)? {
         Some(database) => {
-            check_store(config, &database).map_err(StartError::of)?;
+            let index_bytes = check_store(config, &database).map_err(StartError::of)?.index_bytes();
+            stored = Some(Stored::Kvorum { index_bytes });
             // Every start of 0.2 or later writes this file. Without it, the other members may be older too.
             if !files.path(Marker::Replay).exists() {
                 let auth = kvorum_store::read_auth(&database).map_err(StartError::of)?;
@@ -161,7 +160,7 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
     if backend.live.is_some() {
         findings.confirm(format!("{data_dir} holds data of Kvorum (members: {members})"));
     }
-    Ok(())
+    Ok(stored)
 }
 
 /// Reports if data in the archive would keep this member from founding a cluster. Only an archive in a folder is read.
@@ -235,7 +234,7 @@ fn check_etcd(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>
         let members = facts.members.len();
         findings.confirm(format!("{} was written by etcd {release} ({size}, members: {members})", path.display()));
     }
-    Some(Stored { members: facts.members.len(), sizes })
+    Some(Stored::Etcd { members: facts.members.len(), sizes })
 }
 
 /// Reads the database of an etcd that may be running.

@@ -1,4 +1,4 @@
-//! Compares the size of etcd's data with the free disk space, the quota and the memory.
+//! Compares the size of the data with the free disk space, the quota and the memory.
 
 use kvorum_api::mvccpb::KeyValue;
 use kvorum_base::units::size;
@@ -6,9 +6,10 @@ use kvorum_store::backend::Bucket;
 use prost::Message as _;
 
 use super::Findings;
+use super::data::Stored;
 use crate::start::folders::free_bytes;
 use kvorum_config::Config;
-use kvorum_config::memory;
+use kvorum_member::core::archive_tap::ArchiveTap;
 
 /// The size of the header of an LMDB page.
 const PAGE_HEADER_BYTES: u64 = 16;
@@ -22,7 +23,7 @@ const LOG_SEGMENTS: u64 = 2;
 /// A disk with less free space counts as full.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 
-/// `--check` warns if the data take at least this percentage of the quota.
+/// `--check` warns if the data take at least this percentage of the quota, or of the memory for keys.
 const QUOTA_PERCENT_REPORTED: u64 = 90;
 
 /// The size of a database of etcd, and estimates of what its data will need in Kvorum.
@@ -121,23 +122,49 @@ pub(super) fn check_quota(config: &Config, sizes: Option<Sizes>, findings: &mut 
     }
 }
 
-pub(super) fn check_memory(config: &Config, sizes: Option<Sizes>, findings: &mut Findings<'_>) {
+pub(super) fn check_memory(config: &Config, stored: Option<Stored>, findings: &mut Findings<'_>) {
     if config.store.memory_mlock
         && let Err(reason) = kvorum_config::machine::check_memory_lock()
     {
         findings.refuse(reason);
     }
-    report_memory(config.store.memory_plan().limit, config.store.value_budget_bytes, sizes, findings);
+
+    let plan = config.store.memory_plan();
+    // The archive's buffer takes its memory from the index.
+    let withheld_bytes = if config.archive.is_some() { ArchiveTap::tail_bytes(plan) as u64 } else { 0 };
+    let index_max = plan.index_max().saturating_sub(withheld_bytes);
+    let budget = config.store.value_budget_bytes;
+    match stored {
+        Some(Stored::Kvorum { index_bytes }) => report_index(plan.limit, index_max, index_bytes, findings),
+        Some(Stored::Etcd { sizes, .. }) => report_memory(plan.limit, index_max, budget, sizes, findings),
+        None => report_memory(plan.limit, index_max, budget, None, findings),
+    }
 }
 
-fn report_memory(limit: u64, budget: u64, sizes: Option<Sizes>, findings: &mut Findings<'_>) {
+fn report_index(limit: u64, index_max: u64, index_bytes: u64, findings: &mut Findings<'_>) {
+    let text = format!("this process may use {}; keys take {} of {}", size(limit), size(index_bytes), size(index_max));
+    let remedy = "allow more memory, or delete keys and compact";
+    if index_bytes >= index_max {
+        findings.warn(format!("{text}, so the cluster would reject puts (NOSPACE): {remedy}"));
+    } else if index_bytes >= index_max / 100 * QUOTA_PERCENT_REPORTED {
+        findings.warn(format!("{text}, which leaves only {}: {remedy}", size(index_max - index_bytes)));
+    } else {
+        findings.confirm(format!("{text}, which leaves {}", size(index_max - index_bytes)));
+    }
+}
+
+fn report_memory(limit: u64, index_max: u64, budget: u64, sizes: Option<Sizes>, findings: &mut Findings<'_>) {
     let available = format!("this process may use {}", size(limit));
     let Some(sizes) = sizes.filter(|sizes| !sizes.is_upper_bound) else {
-        return findings.confirm(format!("{available}; values may take {}", size(budget)));
+        return findings.confirm(format!(
+            "{available}; values may take {}, and keys {}",
+            size(budget),
+            size(index_max)
+        ));
     };
     let values = budget.min(sizes.record_bytes);
     let text = format!("{available}; keys take up to {}, values up to {}", size(sizes.index_bytes), size(values));
-    if sizes.index_bytes > (memory::MemoryPlan { limit }).index_max() {
+    if sizes.index_bytes > index_max {
         findings.warn(format!("{text}: allow more memory, or compact first"));
     } else if sizes.index_bytes.saturating_add(values) > limit {
         findings.warn(format!("{text}: allow more memory, or lower --value-budget-bytes"));
@@ -171,7 +198,8 @@ mod tests {
     #[test]
     fn memory_must_hold_the_keys_and_the_budgeted_values() {
         let sizes = Sizes { record_bytes: 2_000, index_bytes: 100, ..Sizes::default() };
-        let line = |limit, budget| first_line(|findings| report_memory(limit, budget, Some(sizes), findings));
+        let line =
+            |limit, budget| first_line(|findings| report_memory(limit, limit / 2, budget, Some(sizes), findings));
         assert!(line(500, 400).starts_with("ok") && line(3_000, 9_000).starts_with("ok"));
         assert!(line(500, 401).ends_with("lower --value-budget-bytes"));
         assert!(line(99, 0).ends_with("compact first"));
