@@ -157,6 +157,7 @@ impl Accounts {
         open.iter().filter_map(|(_, account)| account.upgrade()).filter(|account| account.client.is_some()).collect()
     }
 
+    #[inline]
     fn bytes(&self) -> usize {
         call_bytes(self.ledger.held.get())
     }
@@ -294,6 +295,7 @@ impl Account {
     }
 
     /// Whether the connection has reached one of the fixed [`BufferLimits`].
+    #[inline]
     pub fn is_at_cap(&self) -> bool {
         let BufferLimits { connection_bytes, thread_bytes, connection_bytes_floor } = self.all.limits;
         let cap = match self.all.bytes() {
@@ -354,6 +356,7 @@ impl Account {
         self.paused_streams.get().saturating_mul(self.stream_window)
     }
 
+    #[inline]
     fn bytes(&self) -> usize {
         call_bytes(self.held.get())
     }

@@ -60,6 +60,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
+    #[inline]
     pub(super) fn pool(self) -> Option<Pool> {
         match self {
             Self::Call | Self::Stream => None,
@@ -82,6 +83,7 @@ pub enum Pool {
 impl Pool {
     pub(super) const ALL: [Self; 2] = [Self::Memory, Self::Log];
 
+    #[inline]
     pub(super) fn granted(self, [_, transfer, served, log, _]: Holdings) -> usize {
         if self == Self::Log { log } else { transfer + served }
     }
@@ -96,6 +98,7 @@ impl Pool {
     }
 }
 
+#[inline]
 pub(super) fn call_bytes([call, transfer, served, ..]: Holdings) -> usize {
     call + transfer + served
 }

@@ -15,6 +15,7 @@ const UNREPORTED_BYTES_MAX: usize = 64 * 1024;
 pub(super) struct Counts([Cell<usize>; 5]);
 
 impl Counts {
+    #[inline]
     pub(super) fn get(&self) -> Holdings {
         self.0.each_ref().map(Cell::get)
     }
