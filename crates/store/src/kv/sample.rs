@@ -105,8 +105,8 @@ impl RecordSample {
         self.record_change(weight);
         self.records.insert(revision, key, bytes, is_tombstone);
 
-        while self.records.slots.len() - self.dropped > RECORDS_MAX {
-            self.sweep(self.grain() + self.grain() / 4);
+        if self.records.slots.len() - self.dropped > RECORDS_MAX {
+            self.coarsen();
         }
     }
 
@@ -149,6 +149,15 @@ impl RecordSample {
     pub(crate) fn space_use(&self) -> Option<Arc<OnceLock<SpaceUse>>> {
         let is_precise = self.grain() == GRAIN_MIN || self.total_bytes / self.grain() >= GRAINS_FOR_SHARES_MIN;
         is_precise.then(|| self.space_use.clone())
+    }
+
+    #[cold]
+    fn coarsen(&mut self) {
+        let mut grain = self.grain();
+        while self.records.slots.iter().filter(|slot| slot.is_in(grain)).count() > RECORDS_MAX {
+            grain += grain / 4;
+        }
+        self.sweep(grain);
     }
 
     fn sweep(&mut self, grain: u64) {
@@ -205,7 +214,7 @@ impl Records {
     fn thin_out(&mut self, grain: u64) {
         let mut keys = Vec::with_capacity(self.keys.capacity());
         self.slots.retain_mut(|slot| {
-            let stays = !slot.is_dropped && is_chosen(slot.revision, slot.bytes, grain);
+            let stays = slot.is_in(grain);
             if stays {
                 let key = &self.keys[slot.key_range()];
                 slot.key_start = keys.len() as u32;
@@ -219,6 +228,10 @@ impl Records {
 }
 
 impl Slot {
+    fn is_in(&self, grain: u64) -> bool {
+        !self.is_dropped && is_chosen(self.revision, self.bytes, grain)
+    }
+
     fn key_range(&self) -> Range<usize> {
         let start = self.key_start as usize;
         start..start + usize::from(self.key_length)
