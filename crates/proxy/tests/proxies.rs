@@ -210,8 +210,7 @@ fn writes_wait_until_leasing_clients_have_given_up_the_keys() {
         let revision = writer.put("put", "new").await;
         let read = owner.kv().range(key_range("put")).await.unwrap().into_inner();
         assert_eq!((&read.kvs[0].value[..], read.kvs[0].mod_revision), (&b"new"[..], revision));
-        let operation = pb::RequestOp { request: Some(Request::RequestPut(put("txn", "new"))) };
-        let txn = pb::TxnRequest { success: vec![operation], ..pb::TxnRequest::default() };
+        let txn = kvorum_testkit::client::put_all([put("txn", "new")]);
         let answer = writer.kv().txn(txn).await.unwrap().into_inner();
         assert!(answer.succeeded && answer.responses.len() == 1 && answer.header.unwrap().revision > revision);
         assert_eq!(owner.get("txn").await.as_deref(), Some("new"));

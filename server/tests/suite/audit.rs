@@ -250,10 +250,9 @@ fn a_full_disk_stops_writes_if_configured() {
 fn long_txn(number: usize) -> pb::TxnRequest {
     let put = |part: usize| {
         let key = [format!("{number}/{part}/").as_bytes(), &[1; 1_000]].concat();
-        let put = pb::PutRequest { key: key.into(), ..pb::PutRequest::default() };
-        pb::RequestOp { request: Some(Request::RequestPut(put)) }
+        pb::PutRequest { key: key.into(), ..pb::PutRequest::default() }
     };
-    pb::TxnRequest { success: (0..100).map(put).collect(), ..pb::TxnRequest::default() }
+    kvorum_testkit::client::put_all((0..100).map(put))
 }
 
 #[test]

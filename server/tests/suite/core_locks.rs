@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{
-    DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
+    DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
 };
 use kvorum_api::raftpb::ConfChange;
 use kvorum_api::{EtcdError, LeaseId, RenewalOutcome, WhileUndecided};
 use kvorum_cluster::reconfiguration;
+use kvorum_testkit::client::put_all;
 use tokio::sync::oneshot;
 
 use kvorum_server::embed;
@@ -36,8 +36,7 @@ fn raft_is_held_for_a_moment_while_entries_of_any_size_are_applied() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let propose = |request| runtime.block_on(core.propose(request)).expect("the request is applied");
 
-    let success = (0..KEYS).map(|key| RequestOp { request: Some(Request::RequestPut(put(key))) }).collect();
-    propose(InternalRaftRequest { txn: Some(TxnRequest { success, ..TxnRequest::default() }), ..Default::default() });
+    propose(InternalRaftRequest { txn: Some(put_all((0..KEYS).map(put))), ..Default::default() });
     // Raft takes many proposals in one step.
     let requests =
         (0..1_000).map(|key| core.encode_with_id(InternalRaftRequest { put: Some(put(key)), ..Default::default() }));

@@ -1,8 +1,8 @@
 //! The memory of the program `kvorum`, as the kernel counts it.
 
-use kvorum_api::etcdserverpb::{self as pb, request_op::Request};
+use kvorum_api::etcdserverpb as pb;
 use kvorum_api::framing::frame_of;
-use kvorum_testkit::client::put;
+use kvorum_testkit::client::{put, put_all};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::usage::{self, Memory};
 use kvorum_testkit::{run, tools, wait};
@@ -19,8 +19,7 @@ fn an_idle_member_returns_the_memory_that_only_its_start_needed() {
     run(async {
         let mut member =
             Member::start(&tools::kvorum(), &["--backend-batch-interval=50ms"]).expect("the member starts");
-        let write = |key| pb::RequestOp { request: Some(Request::RequestPut(put(&format!("{key:KEY_BYTES$}"), ""))) };
-        let request = pb::TxnRequest { success: (0..KEYS).map(write).collect(), ..Default::default() };
+        let request = put_all((0..KEYS).map(|key| put(&format!("{key:KEY_BYTES$}"), "")));
         for _ in 0..ROUNDS {
             member.client().kv().txn(request.clone()).await.expect("the keys are put");
         }
@@ -46,8 +45,7 @@ fn a_start_loads_only_the_current_values() {
             let mut kv = member.client().kv();
             for round in 0..DELETED_BYTES / value_bytes / 100 {
                 let puts = (0..100).map(|job| put(&format!("job/{round}/{job}"), vec![7; value_bytes]));
-                let success = puts.map(|put| pb::RequestOp { request: Some(Request::RequestPut(put)) }).collect();
-                kv.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("the keys are put");
+                kv.txn(put_all(puts)).await.expect("the keys are put");
             }
             let jobs = pb::DeleteRangeRequest { key: "job/".into(), range_end: "job0".into(), prev_kv: false };
             kv.delete_range(jobs).await.expect("the keys are deleted");
@@ -138,8 +136,7 @@ fn the_check_says_how_much_room_the_stored_keys_leave() {
     run(async {
         for round in 0..80 {
             let puts = (0..100).map(|key| put(&format!("{round}/{key:3000}"), ""));
-            let success = puts.map(|put| pb::RequestOp { request: Some(Request::RequestPut(put)) }).collect();
-            member.client().kv().txn(pb::TxnRequest { success, ..Default::default() }).await.expect("the keys are put");
+            member.client().kv().txn(put_all(puts)).await.expect("the keys are put");
         }
     });
     member.stop();

@@ -230,6 +230,15 @@ pub fn put(key: &str, value: impl AsRef<[u8]>) -> pb::PutRequest {
     pb::PutRequest { key: key.to_owned().into(), value: value.as_ref().to_vec().into(), ..pb::PutRequest::default() }
 }
 
+pub fn put_op(put: pb::PutRequest) -> pb::RequestOp {
+    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+}
+
+/// A transaction without comparisons.
+pub fn put_all(puts: impl IntoIterator<Item = pb::PutRequest>) -> pb::TxnRequest {
+    pb::TxnRequest { success: puts.into_iter().map(put_op).collect(), ..pb::TxnRequest::default() }
+}
+
 /// The range of one key.
 pub fn key_range(key: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_owned().into(), ..pb::RangeRequest::default() }

@@ -14,7 +14,7 @@ fn open(folder: &tempfile::TempDir) -> LmdbBackend {
     LmdbBackend::open(&folder.path().join("member/snap/kvorum.lmdb"), LmdbOptions::default()).unwrap()
 }
 
-fn commit(backend: &LmdbBackend, operations: Vec<Operation>) {
+pub(super) fn commit(backend: &LmdbBackend, operations: Vec<Operation>) {
     backend.commit(&CommitBatch { sequence: 0, operations }).unwrap();
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::support::{Commits, Harness, config};
+use crate::support::{Commits, Harness, all, compact, config};
 use kvorum_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
@@ -21,15 +21,6 @@ fn put(key: String, value: &str) -> InternalRaftRequest {
 fn put_op(key: String, value: String) -> RequestOp {
     let put = PutRequest { key: key.into_bytes().into(), value: value.into(), ..PutRequest::default() };
     RequestOp { request: Some(Request::RequestPut(put)) }
-}
-
-fn compact(revision: i64) -> InternalRaftRequest {
-    let compaction = Some(CompactionRequest { revision, physical: false });
-    InternalRaftRequest { compaction, ..Default::default() }
-}
-
-fn all() -> RangeRequest {
-    RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..RangeRequest::default() }
 }
 
 fn values(kvs: &[u8]) -> Vec<String> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::support::config;
+use crate::support::{all, compact, config};
 use kvorum_api::etcdserverpb::*;
 use kvorum_api::{LeaseId, LogIndex, Term};
 use kvorum_store::memory::MemoryBackend;
@@ -69,10 +69,6 @@ impl Member {
     }
 }
 
-fn all() -> RangeRequest {
-    RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..RangeRequest::default() }
-}
-
 fn put(key: u64, value: &str, lease: i64) -> InternalRaftRequest {
     let put =
         PutRequest { key: format!("k{key:03}").into(), value: value.to_owned().into(), lease, ..Default::default() };
@@ -89,11 +85,6 @@ fn entry(index: u64) -> InternalRaftRequest {
         2..=301 => put(index - 2, "old", if index.is_multiple_of(2) { 7 } else { 0 }),
         _ => put(index % 300, "new", 0),
     }
-}
-
-fn compact(revision: i64) -> InternalRaftRequest {
-    let compaction = Some(CompactionRequest { revision, physical: false });
-    InternalRaftRequest { compaction, ..Default::default() }
 }
 
 /// A leader that applied everything and compacted to `compact_revision`, and a follower that applied the first half.

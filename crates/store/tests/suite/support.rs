@@ -385,3 +385,16 @@ pub fn encode_in_pieces(mut pending: PendingReply, slice_bytes: usize) -> Result
         }
     }
 }
+
+pub fn compact(revision: i64) -> InternalRaftRequest {
+    let compaction = Some(kvorum_api::etcdserverpb::CompactionRequest { revision, physical: false });
+    InternalRaftRequest { compaction, ..Default::default() }
+}
+
+pub fn all() -> kvorum_api::etcdserverpb::RangeRequest {
+    kvorum_api::etcdserverpb::RangeRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        ..kvorum_api::etcdserverpb::RangeRequest::default()
+    }
+}

@@ -10,7 +10,7 @@ fn range(key: &str) -> pb::RequestOp {
 }
 
 fn put_op(key: &str, value: &str) -> pb::RequestOp {
-    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put(key, value))) }
+    kvorum_testkit::client::put_op(put(key, value))
 }
 
 fn nested(ops: Vec<pb::RequestOp>) -> pb::RequestOp {

@@ -275,11 +275,8 @@ async fn data_that_fit_etcds_quota_fit_after_a_take_over() {
     for value_bytes in [100, 1400, 2100, 5000] {
         let mut member = Member::start(&etcd, &[]).expect("etcd must start");
         for batch in 0..4 {
-            let put = |number| {
-                let put = kvorum_testkit::client::put(&format!("{batch}/{number}"), vec![b'v'; value_bytes]);
-                pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
-            };
-            let txn = pb::TxnRequest { success: (0..128).map(put).collect(), ..Default::default() };
+            let put = |number| kvorum_testkit::client::put(&format!("{batch}/{number}"), vec![b'v'; value_bytes]);
+            let txn = kvorum_testkit::client::put_all((0..128).map(put));
             member.client().kv().txn(txn).await.expect("keys are put");
         }
         member.client().maintenance().defragment(pb::DefragmentRequest {}).await.expect("etcd's smallest file");

@@ -19,10 +19,6 @@ const DAMAGED: &str = "kvorum_database_damaged";
 /// Every value is soon read from the database file.
 const ON_DISK: &[&str] = &["--value-budget-bytes=0", "--backend-batch-interval=10ms", QUICK_ELECTIONS];
 
-fn kvorum() -> Program {
-    Program::new("kvorum", &tools::server_under_test())
-}
-
 fn data_dir(member: &Member) -> PathBuf {
     member.folder().join("data")
 }
@@ -75,7 +71,7 @@ async fn damage_in_the_middle_of_a_long_reply_is_a_reason_to_try_another_member(
 
 #[tokio::test]
 async fn a_damaged_leader_withdraws_and_keeps_the_quorum() {
-    let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], ON_DISK).await;
+    let mut cluster = Cluster::bootstrap(&[&Program::under_test(); 3], ON_DISK).await;
     put_account(&cluster.members[0]).await;
     damage::settle(&cluster.members[0]).await;
     cluster.move_leader(0).await;
@@ -119,7 +115,7 @@ async fn a_damaged_leader_withdraws_and_keeps_the_quorum() {
 
 #[tokio::test]
 async fn a_backup_of_a_damaged_member_fails_and_the_tool_tries_another() {
-    let cluster = Cluster::bootstrap(&[&kvorum(); 3], &ON_DISK[..2]).await;
+    let cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &ON_DISK[..2]).await;
     put_account(&cluster.members[0]).await;
     cluster.move_leader(0).await;
     // The tool prefers followers.
@@ -143,7 +139,7 @@ async fn a_backup_of_a_damaged_member_fails_and_the_tool_tries_another() {
 #[tokio::test]
 async fn a_damaged_member_survives_a_compaction_and_raises_no_alarm() {
     let flags = ["--backend-batch-interval=10ms", "--compact-hash-check-time=100ms", "--corrupt-check-time=100ms"];
-    let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &flags).await;
+    let mut cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &flags).await;
     put_account(&cluster.members[0]).await;
     cluster.move_leader(0).await;
     damage::settle(&cluster.members[2]).await;
@@ -361,7 +357,7 @@ async fn a_defragmentation_adds_checksums_only_to_data_that_the_peers_have_too()
 /// Lets the first member lead, and starts a new member, which needs that leader's database.
 async fn join_first_member(cluster: &mut Cluster, is_learner: bool) -> Member {
     cluster.move_leader(0).await;
-    let mut joiner = cluster.prepare(&kvorum());
+    let mut joiner = cluster.prepare(&Program::under_test());
     let request = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner };
     let added = until("it is added", async || cluster.client(0).cluster().member_add(request.clone()).await).await;
     prepare_to_join(&mut joiner, &added.into_inner().members);

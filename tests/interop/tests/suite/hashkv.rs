@@ -54,8 +54,7 @@ fn step(random: &mut Random) -> Call {
             let start = random.below(150);
             let keys = (0..PUTS_IN_A_LARGE_TXN).map(|number| format!("key/{:03}", (start + number) % 150));
             let puts = keys.map(|key| pb::PutRequest { key: key.into(), value: "many".into(), ..Default::default() });
-            let success = puts.map(|put| pb::RequestOp { request: Some(Request::RequestPut(put)) }).collect();
-            Call::Txn(pb::TxnRequest { success, ..Default::default() })
+            Call::Txn(kvorum_testkit::client::put_all(puts))
         }
     }
 }

@@ -194,14 +194,10 @@ fn seed() -> Random {
     Random::new(seed)
 }
 
-fn kvorum() -> Program {
-    Program::new("kvorum", &tools::server_under_test())
-}
-
 #[tokio::test]
 async fn kvorum_and_etcd_interpret_log_entries_alike() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let etcd = Program::new("etcd", &etcd);
     let mut cluster = Cluster::bootstrap(&[&etcd, &kvorum, &kvorum], &["--max-txn-ops=10000"]).await;
     deep_txn(&cluster).await;
@@ -300,7 +296,7 @@ async fn calls_without_a_user(cluster: &Cluster, random: &mut Random) {
 /// ends.
 #[tokio::test]
 async fn messages_accepted_by_etcd_3_6_stop_no_other_member() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(previous) = tools::or_skip(tools::previous_etcd()) else { return };
     let previous = Program::new("etcd36", &previous);
     let cluster = Cluster::bootstrap(&[&previous, &kvorum, &kvorum], &[]).await;

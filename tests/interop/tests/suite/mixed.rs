@@ -27,10 +27,6 @@ fn operations() -> u64 {
     tools::number("KVORUM_MIXED_OPERATIONS").unwrap_or(OPERATIONS)
 }
 
-fn kvorum() -> Program {
-    Program::new("kvorum", &tools::server_under_test())
-}
-
 fn etcd() -> Option<Program> {
     Some(Program::new("etcd", &tools::or_skip(tools::etcd())?))
 }
@@ -92,21 +88,21 @@ async fn join_and_lead(initial: [&Program; 3], joiner: &Program) {
 
 #[tokio::test]
 async fn kvorum_joins_etcd() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = etcd() else { return };
     join_and_lead([&etcd; 3], &kvorum).await;
 }
 
 #[tokio::test]
 async fn etcd_joins_kvorum() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = etcd() else { return };
     join_and_lead([&kvorum; 3], &etcd).await;
 }
 
 #[tokio::test]
 async fn kvorum_joins_the_previous_etcd() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = previous_etcd() else { return };
     join_and_lead([&etcd; 3], &kvorum).await;
 }
@@ -114,7 +110,7 @@ async fn kvorum_joins_the_previous_etcd() {
 /// A member of etcd 3.6 is accepted only if the cluster has one already, which keeps the cluster version at 3.6.
 #[tokio::test]
 async fn the_previous_etcd_joins_kvorum() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = previous_etcd() else { return };
     join_and_lead([&kvorum, &etcd, &kvorum], &etcd).await;
 }
@@ -122,7 +118,7 @@ async fn the_previous_etcd_joins_kvorum() {
 /// Above 12 permissions, etcd's sort decides which of those with the same start key a grant replaces.
 #[tokio::test]
 async fn a_large_role_loses_a_right_on_every_member() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = etcd() else { return };
     let cluster = Cluster::bootstrap(&[&kvorum, &etcd, &etcd], &[]).await;
     let mut auth = cluster.client(0).auth();
@@ -155,7 +151,7 @@ async fn a_large_role_loses_a_right_on_every_member() {
 /// is cancelled, other 3.6 members can join. They must not receive log entries from before the downgrade.
 #[tokio::test]
 async fn a_cluster_is_downgraded_to_etcd_3_6() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = etcd() else { return };
     let Some(previous) = previous_etcd() else { return };
     let mut cluster = Cluster::bootstrap(&[&kvorum, &kvorum, &etcd], LENIENT).await;
@@ -225,14 +221,14 @@ async fn join_by_snapshot(initial: [&Program; 3], joiner: &Program) {
 
 #[tokio::test]
 async fn etcd_applies_a_snapshot_from_kvorum() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = etcd() else { return };
     join_by_snapshot([&kvorum; 3], &etcd).await;
 }
 
 #[tokio::test]
 async fn etcd_3_6_applies_a_snapshot_from_kvorum() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = previous_etcd() else { return };
     join_by_snapshot([&kvorum, &kvorum, &etcd], &etcd).await;
 }
@@ -240,7 +236,7 @@ async fn etcd_3_6_applies_a_snapshot_from_kvorum() {
 /// Every member is replaced by one of the other program, and back again, while clients keep working.
 #[tokio::test]
 async fn a_cluster_is_replaced_member_by_member() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = etcd() else { return };
     let mut cluster = Cluster::bootstrap(&[&etcd, &etcd, &etcd], LENIENT).await;
     let light = Load::start(&cluster.urls(), 7, Pace::Light(Duration::from_millis(100))).await;
@@ -264,7 +260,7 @@ async fn a_cluster_is_replaced_member_by_member() {
 /// proposed.
 #[tokio::test]
 async fn alarms_quotas_and_downgrades() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = etcd() else { return };
     let flags = ["--strict-reconfig-check=false", "--quota-backend-bytes=4194304"];
     let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &etcd], &flags).await;
@@ -366,7 +362,7 @@ async fn downgrade_and_cancel(cluster: &Cluster, through: usize) {
 /// write checkpoints every five minutes.
 #[tokio::test]
 async fn lease_checkpoints_survive_a_leader_change() {
-    let kvorum = kvorum();
+    let kvorum = Program::under_test();
     let Some(etcd) = etcd() else { return };
     tokio::join!(checkpoint_and_change_leader(&etcd, &kvorum), checkpoint_and_change_leader(&kvorum, &etcd));
 }

@@ -20,10 +20,6 @@ const PUT: &str = r#"{"key":"YQ=="}"#;
 const EXTENSION: &str = "EXTEND_TIMEOUT_USEC=";
 const QUICK_SCRUBS: [&str; 2] = ["--backend-batch-interval=10ms", "--scrub-interval=1ms"];
 
-fn kvorum() -> Program {
-    Program::new("kvorum", &tools::server_under_test())
-}
-
 /// Flips a bit in the member's database, and waits until the member has withdrawn.
 async fn withdraw(member: &Member) {
     let data = member.folder().join("data");
@@ -71,7 +67,7 @@ fn control(arguments: &[&str]) -> command::Outcome {
 fn clients_leave_a_damaged_member_and_operators_reach_it() {
     let Some(etcdctl) = tools::or_skip(tools::etcdctl()) else { return };
     run(async {
-        let cluster = Cluster::bootstrap(&[&kvorum(); 3], &QUICK_SCRUBS).await;
+        let cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &QUICK_SCRUBS).await;
         cluster.move_leader(1).await;
         let victim = &cluster.members[0];
         let mut watch = victim.client().watch(watch_all()).await;
@@ -101,7 +97,7 @@ fn clients_leave_a_damaged_member_and_operators_reach_it() {
 #[tokio::test]
 async fn a_removed_member_sends_its_clients_away_before_it_stops() {
     for leader in [0, 1] {
-        let cluster = Cluster::bootstrap(&[&kvorum(); 3], &["--strict-reconfig-check=false"]).await;
+        let cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &["--strict-reconfig-check=false"]).await;
         cluster.move_leader(leader).await;
         let mut watch = cluster.client(0).watch(watch_all()).await;
         let removal = kvorum_api::etcdserverpb::MemberRemoveRequest { id: cluster.members[0].id };
@@ -128,7 +124,7 @@ fn with_tls_a_damaged_member_serves_probes_and_operators_but_no_clients() {
             flags.extend([format!("--cert-file={}", certificate.display()), format!("--key-file={}", key.display())]);
             members[0].set_flags(flags);
         };
-        let (cluster, ()) = Cluster::bootstrap_with(&[&kvorum(); 2], &[], add_port).await;
+        let (cluster, ()) = Cluster::bootstrap_with(&[&Program::under_test(); 2], &[], add_port).await;
         withdraw(&cluster.members[0]).await;
 
         // curl offers HTTP/2 beside HTTP/1.1, as Prometheus and the kubelet do.
@@ -162,7 +158,7 @@ fn the_only_voter_tells_its_clients_of_its_damage() {
 #[test]
 fn no_client_meets_a_repairing_member_as_a_learner() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &["--auto-repair", QUICK_ELECTIONS]).await;
+        let mut cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &["--auto-repair", QUICK_ELECTIONS]).await;
         let victim = &mut cluster.members[2];
         victim.kill();
         std::fs::remove_dir_all(victim.folder().join("data")).expect("it exists");
@@ -266,11 +262,11 @@ fn a_member_that_restarts_itself_for_a_repair_keeps_systemd_informed() {
     run(async {
         let watch = |members: &mut [Member]| supervise(&mut members[0], &[("WATCHDOG_USEC", "60000000")]);
         let (mut cluster, systemd) =
-            Cluster::bootstrap_with(&[&kvorum(); 3], &["--auto-repair", QUICK_ELECTIONS], watch).await;
+            Cluster::bootstrap_with(&[&Program::under_test(); 3], &["--auto-repair", QUICK_ELECTIONS], watch).await;
         until_told(&systemd, &["READY=1"]).await;
 
         // A repair needs room for a learner, and waits while another learner has it.
-        cluster.join(&kvorum(), true, 1).await;
+        cluster.join(&Program::under_test(), true, 1).await;
         std::fs::rename(cluster.members[0].folder().join("data"), cluster.members[0].folder().join("lost"))
             .expect("it is moved");
         until_told(&systemd, &["STATUS=it is starting, and waits: the repair waits", "WATCHDOG=1"]).await;

@@ -35,10 +35,6 @@ const SHORT_LOG: [&str; 5] = [
 ];
 const QUICK: [&str; 3] = [QUICK_ELECTIONS, "--backend-batch-interval=10ms", "--scrub-interval=1ms"];
 
-fn kvorum() -> Program {
-    Program::new("kvorum", &tools::server_under_test())
-}
-
 fn data(member: &Member) -> PathBuf {
     member.folder().join("data")
 }
@@ -52,7 +48,7 @@ fn kept_folders(member: &Member) -> Vec<PathBuf> {
 
 /// Three members that have the key `account`, and whose logs have lost their beginning.
 async fn cluster_with(flags: &[&str]) -> Cluster {
-    let cluster = Cluster::bootstrap(&[&kvorum(); 3], &[&SHORT_LOG[..], &QUICK, flags].concat()).await;
+    let cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &[&SHORT_LOG[..], &QUICK, flags].concat()).await;
     put_account(&cluster.members[0]).await;
     for member in &cluster.members {
         until("the log has lost its beginning", async || {
@@ -212,7 +208,7 @@ fn a_member_replaces_itself_among_members_of_etcd_with_tls_and_authentication() 
         let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
         let etcd = Program::new("etcd", &etcd);
         let flags = [QUICK_ELECTIONS, "--peer-auto-tls", "--bcrypt-cost=4"];
-        let mut cluster = Cluster::bootstrap(&[&kvorum(), &etcd, &etcd], &flags).await;
+        let mut cluster = Cluster::bootstrap(&[&Program::under_test(), &etcd, &etcd], &flags).await;
         let control = |member: &Member, line: &str| {
             let mut command = command::kvorumctl();
             command.args(["--endpoints", member.url()]).args(line.split(' '));
@@ -276,7 +272,7 @@ async fn write(member: &Member, key: &str) {
 /// new leader of etcd does not know how far the others had stored the log.
 async fn cluster_with_etcd() -> Option<Cluster> {
     let etcd = Program::new("etcd", &tools::or_skip(tools::etcd())?);
-    let mut cluster = Cluster::bootstrap(&[&kvorum(), &etcd, &etcd], &[SLOW_ELECTIONS]).await;
+    let mut cluster = Cluster::bootstrap(&[&Program::under_test(), &etcd, &etcd], &[SLOW_ELECTIONS]).await;
     cluster.members[0].set_flags(vec![SLOW_ELECTIONS.to_owned(), REPAIR.to_owned()]);
     cluster.move_leader(1).await;
     Some(cluster)
@@ -335,7 +331,7 @@ fn the_newest_copy_is_kept_when_the_member_that_reported_its_loss_goes_back_too(
 #[test]
 fn a_write_that_one_disk_has_forgotten_survives_at_a_running_member() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[QUICK_ELECTIONS]).await;
+        let mut cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &[QUICK_ELECTIONS]).await;
         cluster.move_leader(1).await;
         let [holder, forgetful, absent] = &mut cluster.members[..] else { panic!("three members") };
         absent.kill();
@@ -390,7 +386,7 @@ fn an_emptied_joiner_lets_the_member_of_etcd_with_the_newest_log_win() {
     run(async {
         let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
         let mut cluster = Cluster::bootstrap(&[&Program::new("etcd", &etcd); 2], &[QUICK_ELECTIONS]).await;
-        let mut emptied = cluster.prepare(&kvorum());
+        let mut emptied = cluster.prepare(&Program::under_test());
         let request = pb::MemberAddRequest { peer_urls: vec![emptied.peer_url().to_owned()], is_learner: false };
         let [holder, absent] = &mut cluster.members[..] else { panic!("two members") };
         let added = until("it is added", async || absent.client().cluster().member_add(request.clone()).await).await;
@@ -589,7 +585,7 @@ fn without_the_flag_the_member_prints_the_command_that_repairs_it() {
 fn a_log_that_was_applied_with_other_flags_rebuilds_no_database() {
     run(async {
         let flags = [REPAIR, QUICK[1], SLOW_ELECTIONS];
-        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &flags).await;
+        let mut cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &flags).await;
         let grant = pb::LeaseGrantRequest { id: 7, ttl: 1 };
         let granted = cluster.members[0].client().lease().lease_grant(grant).await.expect("a lease").into_inner().ttl;
         for member in &cluster.members {
@@ -645,7 +641,7 @@ fn stop_and_edit_etcds_database(member: &mut Member) {
 async fn join_with_other_data(is_learner: bool) -> Option<(Cluster, Member, u64)> {
     let etcd = tools::or_skip(tools::etcd())?;
     let mut cluster = Cluster::bootstrap(&[&Program::new("etcd", &etcd)], &[QUICK_ELECTIONS]).await;
-    let mut joiner = cluster.prepare(&kvorum());
+    let mut joiner = cluster.prepare(&Program::under_test());
     let founder = &mut cluster.members[0];
     founder.client().put("account", VALUE).await;
     stop_and_edit_etcds_database(founder);
@@ -748,7 +744,7 @@ fn a_lone_member_rebuilds_its_database_from_its_log() {
 
 /// Copies the members' disks one after the other, with a write before each copy, and puts all copies back.
 async fn roll_back_all(size: usize) -> Cluster {
-    let mut cluster = Cluster::bootstrap(&vec![&kvorum(); size], &[QUICK_ELECTIONS]).await;
+    let mut cluster = Cluster::bootstrap(&vec![&Program::under_test(); size], &[QUICK_ELECTIONS]).await;
     for index in 0..size {
         let member = &mut cluster.members[index];
         until("a write succeeds", async || member.client().try_put(put("counter", index.to_string())).await).await;

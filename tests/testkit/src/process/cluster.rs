@@ -33,6 +33,11 @@ impl Program {
     pub fn new(label: &'static str, binary: &Path) -> Program {
         Program { label, binary: binary.to_path_buf() }
     }
+
+    /// Kvorum's server, or the one that `KVORUM_TEST_SERVER` names.
+    pub fn under_test() -> Program {
+        Program::new("kvorum", &crate::tools::server_under_test())
+    }
 }
 
 /// A [`Member`], or a driver's type that contains one.

@@ -4,15 +4,12 @@
 
 use std::fs::OpenOptions;
 
-use kvorum_store::backend::{Backend, Bucket, CommitBatch, Operation};
+use crate::lmdb::tests::commit;
+use kvorum_store::backend::{Backend, Bucket, Operation};
 use kvorum_store::revision::Revision;
 
 use super::*;
 use crate::lmdb::{LmdbBackend, LmdbOptions};
-
-fn commit(backend: &LmdbBackend, operations: Vec<Operation>) {
-    backend.commit(&CommitBatch { sequence: 0, operations }).unwrap();
-}
 
 pub(in crate::lmdb) fn append(main: i64, length: usize) -> Operation {
     Operation::AppendRevision { revision: Revision::new(main, 0), tombstone: false, value: vec![7; length].into() }

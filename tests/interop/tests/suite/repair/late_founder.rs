@@ -10,7 +10,7 @@ const WAIT_FOR_HOLDER: &[&str] = &["it waits for an answer from", "holder ("];
 
 fn prepare() -> [Member; 3] {
     ["holder", "emptied", "late"].map(|name| {
-        let mut member = Member::prepare(&kvorum().binary, &[REPAIR]);
+        let mut member = Member::prepare(&Program::under_test().binary, &[REPAIR]);
         member.name = name.to_owned();
         member
     })

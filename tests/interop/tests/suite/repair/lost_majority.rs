@@ -16,7 +16,7 @@ pub fn recover(member: &Member, answer: &str) -> command::Outcome {
 }
 
 pub async fn cluster_of(size: usize, flags: &[&str]) -> Cluster {
-    let cluster = Cluster::bootstrap(&vec![&kvorum(); size], &[&QUICK, flags].concat()).await;
+    let cluster = Cluster::bootstrap(&vec![&Program::under_test(); size], &[&QUICK, flags].concat()).await;
     put_account(&cluster.members[0]).await;
     cluster.agree().await;
     cluster
@@ -149,7 +149,7 @@ fn two_survivors_that_get_the_command_together_do_not_split_the_cluster() {
 fn a_learner_that_still_knows_its_leader_can_be_the_survivor() {
     run(async {
         let mut cluster = cluster_of(1, &[]).await;
-        let learner = cluster.join(&kvorum(), true, 0).await;
+        let learner = cluster.join(&Program::under_test(), true, 0).await;
         lose_disk(&mut cluster.members[0]);
         recover(&cluster.members[learner], "y\n").check(0, &[]);
         assert_whole(&cluster.members[learner..]).await;
@@ -182,7 +182,7 @@ fn an_order_ends_with_its_command() {
 #[test]
 fn a_majority_that_returns_on_its_old_data_joins_the_survivor() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[REPAIR, "--election-timeout=2000"]).await;
+        let mut cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &[REPAIR, "--election-timeout=2000"]).await;
         cluster.members[0].client().put("account", VALUE).await;
         cluster.agree().await;
         cluster.members[1..].iter_mut().for_each(Member::kill);

@@ -86,7 +86,7 @@ fn the_only_founder_founds_no_second_cluster_while_rejected_members_call() {
     run(async {
         let certificates = Certificates::new();
         let mut cluster = certificates.cluster(1).await;
-        cluster.join(&kvorum(), true, 0).await;
+        cluster.join(&Program::under_test(), true, 0).await;
         let founder = &mut cluster.members[0];
         lose_disk(founder);
         founder.set_flags(certificates.flags("expired", &[REPAIR]));
@@ -100,7 +100,7 @@ fn the_only_founder_founds_no_second_cluster_while_rejected_members_call() {
 fn recover_refuses_beside_a_survivor_that_runs_etcd() {
     let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
     run(async {
-        let (own, etcd) = (kvorum(), Program::new("etcd", &etcd));
+        let (own, etcd) = (Program::under_test(), Program::new("etcd", &etcd));
         let mut cluster = Cluster::bootstrap(&[&own, &etcd, &own, &own], &[QUICK_ELECTIONS]).await;
         cluster.members[2..].iter_mut().for_each(Member::kill);
         recover(&cluster.members[0], "y\n").check(1, &["does not say how new its data are"]);
@@ -112,8 +112,10 @@ fn recover_refuses_beside_a_survivor_that_runs_etcd() {
 
 /// A cluster whose first member was cut off, and was recovered alone. The network is still cut.
 async fn recovered_in_isolation(flags: &[&str]) -> Cluster {
-    let mut cluster =
-        Cluster::prepare_all(&[&kvorum(); 3], QUICK.iter().chain(flags).map(|&flag| flag.into()).collect());
+    let mut cluster = Cluster::prepare_all(
+        &[&Program::under_test(); 3],
+        QUICK.iter().chain(flags).map(|&flag| flag.into()).collect(),
+    );
     cluster.add_network(Duration::ZERO).expect("the relays start");
     cluster.start_together().expect("the members start");
     put_account(&cluster.members[0]).await;
@@ -261,7 +263,7 @@ fn a_majority_that_has_only_elected_leaders_rejoins() {
 fn the_only_voter_keeps_its_later_writes_when_its_learner_was_recovered() {
     run(async {
         let mut cluster = cluster_of(1, &[]).await;
-        let learner = cluster.join(&kvorum(), true, 0).await;
+        let learner = cluster.join(&Program::under_test(), true, 0).await;
         cluster.members[learner].stop();
         write(&cluster.members[0], "later").await;
         cluster.members[0].stop();

@@ -6,7 +6,7 @@ use super::*;
 fn the_only_copy_of_a_write_is_kept_although_the_log_is_damaged() {
     for (is_cut, has_sound_database) in [(false, true), (true, true), (false, false)] {
         run(async {
-            let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[&QUICK[..], &[REPAIR]].concat()).await;
+            let mut cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &[&QUICK[..], &[REPAIR]].concat()).await;
             let [holder, absent, older] = &mut cluster.members[..] else { panic!("three members") };
             // The absent member must know of nothing that the copy lacks, or the two would wait for the holder.
             absent.kill();
@@ -58,7 +58,8 @@ fn lose_commit_record(member: &Member) {
 #[test]
 fn a_commit_that_only_the_history_records_outlasts_a_rebuild_and_a_restart() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &["--backend-batch-interval=10ms", REPAIR]).await;
+        let mut cluster =
+            Cluster::bootstrap(&[&Program::under_test(); 3], &["--backend-batch-interval=10ms", REPAIR]).await;
         cluster.move_leader(0).await;
         let [holder, absent, older] = &mut cluster.members[..] else { panic!("three members") };
         // The other two must lack nothing but the last write, or the log's own commit index would reveal the loss.
@@ -92,7 +93,8 @@ fn a_commit_that_only_the_history_records_outlasts_a_rebuild_and_a_restart() {
 #[test]
 fn an_older_copy_with_a_damaged_database_is_one_incident() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &["--backend-batch-interval=10ms", REPAIR]).await;
+        let mut cluster =
+            Cluster::bootstrap(&[&Program::under_test(); 3], &["--backend-batch-interval=10ms", REPAIR]).await;
         cluster.move_leader(1).await;
         let [victim, other, _] = &mut cluster.members[..] else { panic!("three members") };
         put_account(victim).await;
@@ -111,7 +113,7 @@ fn an_older_copy_with_a_damaged_database_is_one_incident() {
 #[test]
 fn a_lone_member_that_has_lost_its_log_and_its_database_serves_no_empty_store() {
     run(async {
-        let mut member = Member::start(&kvorum().binary, &[REPAIR]).expect("it starts");
+        let mut member = Member::start(&Program::under_test().binary, &[REPAIR]).expect("it starts");
         member.client().put("account", VALUE).await;
         member.stop();
         for folder in ["member/wal", "member/backend"] {

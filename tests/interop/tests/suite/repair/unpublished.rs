@@ -52,7 +52,7 @@ async fn unpublish(leader: &Member, id: u64) {
 /// Leaves the key `account` only at the leader. Members answer questions, but no raft message leaves the leader.
 async fn lose_second_copy(peers: &Program) -> (Cluster, Network) {
     let relay = |members: &mut [Member]| Network::between(members).expect("the relays start");
-    let (mut cluster, network) = Cluster::bootstrap_with(&[peers, peers, &kvorum()], &[], relay).await;
+    let (mut cluster, network) = Cluster::bootstrap_with(&[peers, peers, &Program::under_test()], &[], relay).await;
     cluster.move_leader(HOLDER).await;
     unpublish(&cluster.members[HOLDER], cluster.members[EMPTIED].id).await;
     read(&cluster.members[LAGGING], "any").await;
@@ -67,7 +67,7 @@ async fn lose_second_copy(peers: &Program) -> (Cluster, Network) {
 #[test]
 fn members_of_kvorum_know_that_the_voter_has_run() {
     run(async {
-        let (mut cluster, network) = lose_second_copy(&kvorum()).await;
+        let (mut cluster, network) = lose_second_copy(&Program::under_test()).await;
         let emptied = &mut cluster.members[EMPTIED];
         emptied.launch().expect("it starts");
         emptied.until_logged("has already been bootstrapped").await;

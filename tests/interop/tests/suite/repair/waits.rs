@@ -12,7 +12,7 @@ fn flags(flags: &[&str]) -> Vec<String> {
 }
 
 async fn cluster_with_account(further: &[&str]) -> Cluster {
-    let cluster = Cluster::bootstrap(&[&kvorum(); 3], &[&[QUICK_ELECTIONS], further].concat()).await;
+    let cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &[&[QUICK_ELECTIONS], further].concat()).await;
     write(&cluster.members[0], "account").await;
     cluster.agree().await;
     cluster
@@ -55,7 +55,7 @@ fn members_find_their_volumes_when_those_are_mounted_late() {
 fn distant_founders_form_their_cluster() {
     run(async {
         let flags = [timers(500, 5_000), vec![REPAIR.to_owned()]].concat();
-        let mut cluster = Cluster::prepare_all(&[&kvorum(); 2], flags);
+        let mut cluster = Cluster::prepare_all(&[&Program::under_test(); 2], flags);
         cluster.add_network(Duration::from_millis(1_100)).expect("the relays start");
         cluster.form();
         cluster.members.iter_mut().for_each(|member| member.launch().expect("it starts"));
@@ -68,8 +68,8 @@ fn distant_founders_form_their_cluster() {
 #[test]
 fn a_new_voter_joins_when_the_only_other_one_is_back() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&kvorum()], &[QUICK_ELECTIONS, REPAIR]).await;
-        let mut joiner = cluster.prepare(&kvorum());
+        let mut cluster = Cluster::bootstrap(&[&Program::under_test()], &[QUICK_ELECTIONS, REPAIR]).await;
+        let mut joiner = cluster.prepare(&Program::under_test());
         let request = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner: false };
         let added = cluster.client(0).cluster().member_add(request).await.expect("it is added").into_inner();
         prepare_to_join(&mut joiner, &added.members);
@@ -103,7 +103,7 @@ fn a_new_cluster_replaces_an_old_one_machine_by_machine() {
 #[test]
 fn a_late_founder_leaves_only_the_folder_that_etcds_scripts_remove() {
     run(async {
-        let mut cluster = Cluster::prepare_all(&[&kvorum(); 3], flags(&[REPAIR]));
+        let mut cluster = Cluster::prepare_all(&[&Program::under_test(); 3], flags(&[REPAIR]));
         cluster.form();
         cluster.members[..2].iter_mut().for_each(|member| member.launch().expect("it starts"));
         cluster.members[0].wait_until_ready(LONG).expect("a majority serves");
@@ -148,7 +148,7 @@ fn a_force_flag_that_all_members_have_makes_only_one_cluster() {
 
         // The recovered cluster has grown to two voters, and needs both.
         cluster.members.truncate(1);
-        cluster.join(&kvorum(), false, 0).await;
+        cluster.join(&Program::under_test(), false, 0).await;
         cluster.members[0].kill();
         cluster.members[0].restart().expect("it serves");
         assert_eq!(ids(&cluster.members[0]).await.len(), 2);
@@ -161,7 +161,7 @@ fn a_copy_at_other_addresses_is_forced_beside_its_working_cluster() {
     run(async {
         let mut cluster = cluster_with_account(&[]).await;
         copy_disk(&mut cluster.members[0], "copy");
-        let mut copy = Member::prepare(&kvorum().binary, &[FORCE]);
+        let mut copy = Member::prepare(&Program::under_test().binary, &[FORCE]);
         std::fs::rename(cluster.members[0].folder().join("copy"), data(&copy)).expect("the copy exists");
 
         copy.restart().expect("it serves alone");
