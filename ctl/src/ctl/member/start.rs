@@ -9,6 +9,10 @@
 //! A server with `--auto-repair` also starts if its cluster has no quorum, because only the server can tell the
 //! survivors that its disk is empty.
 //!
+//! The decisions are those of the server: [`verdict::decide`] says whether to add or replace the member, and
+//! [`kvorum_cluster::reconfiguration`] when that costs no quorum. Only the steps differ from `--auto-repair`. They go
+//! through the client API, because the server may be etcd.
+//!
 //! It never changes or deletes data, and removes only a member at its own peer URLs that runs nowhere.
 
 mod config_file;
@@ -256,7 +260,18 @@ async fn cluster_without_quorum(settings: &Settings, roster: &Roster, local: &Lo
 
 /// Whether a cluster with these members has ever had a quorum.
 fn has_served(members: &[kvorum_client::response::Member]) -> bool {
-    members.iter().any(|member| !member.client_urls.is_empty())
+    members.iter().map(stored_form).any(|member| member.has_started())
+}
+
+/// A member of the client API's list, in the form that the rules of a start take.
+fn stored_form(member: &kvorum_client::response::Member) -> Member {
+    Member {
+        id: kvorum_api::MemberId(member.id),
+        name: member.name.clone(),
+        peer_urls: normal_urls(&member.peer_urls),
+        client_urls: member.client_urls.clone(),
+        is_learner: member.is_learner,
+    }
 }
 
 /// Holds while a healthy voter does not answer at its peer port, because a joining server exits if it is refused there.
@@ -331,13 +346,7 @@ fn evidence(local: &Local<'_>, roster: Option<&Roster>) -> Result<Evidence, Fail
     };
     let mut evidence = Evidence::of_files(flags, disk(local)?);
     if let Some(roster) = roster {
-        let members = roster.members.iter().map(|member| Member {
-            id: kvorum_api::MemberId(member.id),
-            name: member.name.clone(),
-            peer_urls: normal_urls(&member.peer_urls),
-            client_urls: member.client_urls.clone(),
-            is_learner: member.is_learner,
-        });
+        let members = roster.members.iter().map(stored_form);
         let cluster =
             PeerMembers { cluster_id: roster.cluster_id, members: members.collect(), ..PeerMembers::default() };
         evidence.record("--endpoints".to_owned(), Answer::Cluster(cluster));
