@@ -88,7 +88,7 @@ fn run(progress: &StartProgress, launched: &Receiver<Arc<Core>>, is_restart: boo
     }
 }
 
-/// The reports of one start.
+/// The sd_notify messages sent during startup.
 struct StartReports {
     feeds_watchdog: bool,
     /// The process's usage at the last report; `None` before the first.

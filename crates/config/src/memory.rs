@@ -156,7 +156,7 @@ fn machine_bytes() -> Option<u64> {
     u64::try_from(pages).ok().filter(|pages| *pages > 0)?.checked_mul(rustix::param::page_size() as u64)
 }
 
-/// The lowest memory limit of the process's control groups. `root` is the root of the file system, which tests replace.
+/// The lowest memory limit of the process's cgroups. `root` is the root of the file system, which tests replace.
 fn control_group_bytes(root: &Path) -> Option<u64> {
     let mut limits = Vec::new();
     for folder in control_groups(root, "memory") {
@@ -172,7 +172,7 @@ fn control_group_bytes(root: &Path) -> Option<u64> {
     limits.into_iter().min()
 }
 
-/// The folders of the process's control groups that may have this controller, and of the groups above them.
+/// The folders of the process's cgroups that may have this controller, and of the groups above them.
 pub fn control_groups(root: &Path, controller: &str) -> Vec<PathBuf> {
     let read = |path: &str| String::from_utf8_lossy(&std::fs::read(root.join(path)).unwrap_or_default()).into_owned();
     let groups = read("proc/self/cgroup");

@@ -1,4 +1,5 @@
-//! The member's memory budget, for which calls wait in turns. Nothing here knows what a call does.
+//! Admission control: the member's memory budget, and the fair queues that apply backpressure to calls.
+//! Nothing here knows what a call does.
 //!
 //! - [`budget`] adds up what the member holds, and says what is left.
 //! - [`account`] counts what one connection holds, and decides whether it may take more.

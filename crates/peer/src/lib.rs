@@ -400,7 +400,7 @@ impl PeerTransport {
         self.shared.members.read().peers.values().any(|peer| peer.status.dialect() == Some(Dialect::Etcd))
     }
 
-    /// The [`PeerConfig::write_bytes_max`] of a peer; `None` if it has named none, as etcd does not.
+    /// The [`PeerConfig::write_bytes_max`] of a peer; `None` if the peer advertises no limit. etcd never does.
     pub fn write_bytes_max(&self, member_id: MemberId) -> Option<usize> {
         self.shared.members.read().peers.get(&member_id)?.status.write_bytes_max()
     }

@@ -48,7 +48,7 @@ pub fn observer(
     observer
 }
 
-/// The disks and control groups whose free space and limits the outlook measures.
+/// The disks and cgroups whose free space and limits the outlook measures.
 fn system(config: &Config) -> System {
     let place = |name, path: &Path, needed_bytes| Place { name, path: path.to_owned(), needed_bytes };
     let mut places = vec![

@@ -108,7 +108,7 @@ impl Responder {
         (Self { record: Some(Box::new(record)), ..responder }, receiver)
     }
 
-    /// For a call that is part of another one, as those that take a lock. The metrics count only the whole.
+    /// A responder for an internal sub-request, such as the Txn behind Lock. The metrics count only the outer call.
     pub fn for_part(account: &Rc<Account>) -> (Self, ReplyReceiver) {
         let (sender, replies) = reply_channel(account);
         let receiver = Receiver::Member(sender);

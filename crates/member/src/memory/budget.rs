@@ -37,7 +37,7 @@ pub(super) fn ceiling(plan: MemoryPlan) -> u64 {
     plan.limit - plan.reserve() / 4
 }
 
-/// The measured memory beyond which the member closes connections, so that the system does not end it.
+/// The measured memory beyond which the member closes connections, to avoid an OOM kill.
 pub fn danger(plan: MemoryPlan) -> u64 {
     plan.limit - plan.reserve() / 6
 }

@@ -19,7 +19,7 @@ const GROWTH_BYTES_PER_MILLISECOND: u64 = 2 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// The kernel's memory for one socket, which a control group counts too. 6,000 sockets were measured at 9.5 MiB.
+/// The kernel's memory for one socket, which a cgroup counts too. 6,000 sockets were measured at 9.5 MiB.
 const SOCKET_BYTES: u64 = 2048;
 
 /// Runs until the member stops.

@@ -34,7 +34,7 @@ pub struct System {
     pub places: Vec<Place>,
     /// `/proc`
     pub processes: PathBuf,
-    /// The folders of the process's control groups, and of those above them.
+    /// The folders of the process's cgroups, and of those above them.
     pub control_groups: Vec<PathBuf>,
 }
 
