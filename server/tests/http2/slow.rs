@@ -166,7 +166,7 @@ fn probes_pass_the_clients_that_wait_for_a_connection() {
         config.requests.connection_limits.client_connections = Some(4);
         config.listen.listen_metrics_urls = vec![kvorum_embedded::url(&probes)];
     });
-    let _clients: Vec<TcpStream> = (0..12).map(|_| connect(&member.client_url())).collect();
+    let _clients: Vec<Client> = (0..12).map(|_| Client::connect(&member)).collect();
     for _ in 0..20 {
         assert_eq!(kvorum_testkit::http::get(&probes, "/livez").0, 200);
     }
