@@ -63,24 +63,31 @@ pub fn decode_txn(message: &Bytes) -> Result<TxnRequest, DecodeError> {
 /// Whether an encoded transaction certainly has more operations than `ops_max`, as [`crate::check_txn`] counts them.
 /// Decoding takes a hundred times the two bytes of an empty operation, so a large request must be counted first.
 pub fn has_too_many_ops(txn: &[u8], ops_max: usize) -> bool {
-    exceeds(txn, ops_max, NESTED_TXNS_MAX)
+    exceeds(&[txn], ops_max, NESTED_TXNS_MAX)
 }
 
-fn exceeds(txn: &[u8], ops_max: usize, levels_left: usize) -> bool {
-    let lengths = [TXN_COMPARE, TXN_SUCCESS, TXN_FAILURE].map(|list| bytes_fields(txn, list).count());
+/// `parts` are the encodings that a decoder merges into one transaction.
+fn exceeds(parts: &[&[u8]], ops_max: usize, levels_left: usize) -> bool {
+    let list = |number| parts.iter().flat_map(move |part| bytes_fields(part, number));
+    let lengths = [TXN_COMPARE, TXN_SUCCESS, TXN_FAILURE].map(|number| list(number).count());
     let Some(ops_left) = ops_max.checked_sub(lengths.into_iter().max().unwrap_or(0)) else { return true };
     let Some(levels_left) = levels_left.checked_sub(1) else { return false };
 
-    let ops = bytes_fields(txn, TXN_SUCCESS).chain(bytes_fields(txn, TXN_FAILURE));
-    ops.filter_map(nested_txn).any(|nested| exceeds(nested, ops_left, levels_left))
+    list(TXN_SUCCESS).chain(list(TXN_FAILURE)).any(|op| exceeds(&nested_parts(op), ops_left, levels_left))
 }
 
-/// The transaction of an encoded operation. Of several requests in one operation, the last one counts.
-fn nested_txn(mut op: &[u8]) -> Option<&[u8]> {
-    match std::iter::from_fn(|| take_field(&mut op)).last()? {
-        (OP_TXN, Content::Bytes(txn)) if op.is_empty() => Some(txn),
-        _ => None,
+/// The parts of the transaction in an encoded operation. Another request in the operation replaces the parts before it.
+fn nested_parts(mut op: &[u8]) -> Vec<&[u8]> {
+    let mut parts = Vec::new();
+    while !op.is_empty() {
+        match take_field(&mut op) {
+            Some((OP_TXN, Content::Bytes(part))) => parts.push(part),
+            Some((..OP_TXN, Content::Bytes(_))) => parts.clear(),
+            Some(_) => {}
+            None => return Vec::new(),
+        }
     }
+    parts
 }
 
 /// Decodes a log entry. The two requests for etcd's former v2 store that are still applied, which set the cluster

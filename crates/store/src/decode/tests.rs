@@ -227,3 +227,29 @@ proptest! {
         prop_assert_eq!(decode_by_level(&message), decode_txn(&message).ok());
     }
 }
+
+/// An operation may repeat its fields. Transactions in a row are merged, and another request replaces them.
+fn any_encoded_txn() -> impl Strategy<Value = Vec<u8>> {
+    fn field(number: u32, content: &[u8]) -> Vec<u8> {
+        let mut encoded = Vec::new();
+        prost::encoding::bytes::encode(number, &content.to_vec(), &mut encoded);
+        encoded
+    }
+
+    Just(Vec::new()).prop_recursive(3, 64, 4, |txn| {
+        let range = field(1, &RangeRequest { key: "k".into(), ..Default::default() }.encode_to_vec());
+        let part = prop_oneof![1 => Just(range), 3 => txn.prop_map(|txn| field(4, &txn))];
+        let unknown = prop::sample::select(vec![Vec::new(), field(9, b"x"), vec![0x08, 1]]);
+        let op = prop::collection::vec((part, unknown).prop_map(|(part, unknown)| [part, unknown].concat()), 1..4);
+        let branch = (2..=3_u32, op).prop_map(|(list, op)| field(list, &op.concat()));
+        prop::collection::vec(branch, 0..4).prop_map(|ops| ops.concat())
+    })
+}
+
+proptest! {
+    #[test]
+    fn operations_count_the_same_before_and_after_decoding(txn in any_encoded_txn(), ops_max in 0..8_usize) {
+        let decoded = decode_txn(&Bytes::from(txn.clone())).expect("a valid transaction");
+        prop_assert_eq!(has_too_many_ops(&txn, ops_max), crate::check_txn(&decoded, ops_max).is_err());
+    }
+}
