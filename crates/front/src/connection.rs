@@ -200,7 +200,8 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
         }
         let ended = accept(&connection_context, &mut connection, &flusher, context);
         connection_context.watches.poll(context);
-        if !ended && windows.adapt(&mut connection, &connection_context.http.account, &connection_context.bodies) {
+        let ConnectionContext { http, bodies, .. } = &connection_context;
+        if !ended && windows.adapt(&mut connection, &flusher, &http.account, bodies) {
             context.waker().wake_by_ref();
         }
         if !flusher.check_pings(|| connection.has_streams()) {

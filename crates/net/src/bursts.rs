@@ -85,13 +85,14 @@ impl Bodies {
     }
 
     /// Makes h2 send the window updates that are due after the initial window has shrunk to `window_bytes`. Returns
-    /// false if no stream shows that window yet, so that the caller must try again.
+    /// false if there are streams and none shows that window yet, so that the caller must try again.
     ///
     /// h2 delays an update while it is small beside the window, and decides again only when data are read. If shrinking
     /// closes the window, no further data would arrive.
     pub fn reopen_windows(&self, window_bytes: u32) -> bool {
         let mut has_shrunk = false;
-        self.0.lock().retain(|body| {
+        let mut bodies = self.0.lock();
+        bodies.retain(|body| {
             let Some(backlog) = body.upgrade() else { return false };
             let stream = &mut backlog.lock().stream;
             release(stream, 0);
@@ -99,7 +100,7 @@ impl Bodies {
             has_shrunk |= flow.available_capacity() + flow.used_capacity() as isize == window_bytes as isize;
             true
         });
-        has_shrunk
+        has_shrunk || bodies.is_empty()
     }
 }
 

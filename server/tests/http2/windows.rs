@@ -92,3 +92,34 @@ fn a_stream_gets_its_window_back_after_a_large_message() {
         sender.next();
     }
 }
+
+/// Each of these clients could still send 4 MiB that no budget counts.
+#[test]
+fn few_connections_are_wide_if_none_confirms_that_it_is_narrow_again() {
+    let member = small_member();
+    let message = frame_of(&put("key", vec![7; NARROW_BYTES]));
+    let mut senders: Vec<Sender> = (0..20).map(|_| Sender { stream: 1, ..Sender::connect(&member) }).collect();
+
+    let mut wide = 0;
+    for sender in &mut senders {
+        sender.client.send_bytes(&open(1, "KV/Put"));
+        let (first, rest) = message.split_at(NARROW_BYTES);
+        first.chunks(FRAME_BYTES).for_each(|data| sender.client.send(DATA, 0, 1, data));
+
+        let (mut rest, mut is_wide) = (Some(rest), false);
+        loop {
+            let frame = sender.next();
+            if (frame.kind, frame.flags, is_wide) == (SETTINGS, 0, false) {
+                is_wide = true;
+                sender.client.send(SETTINGS, ACK, 0, &[]);
+            } else if frame.kind == HEADERS && frame.flags & END_STREAM != 0 {
+                break;
+            }
+            if let Some(rest) = rest.take_if(|_| sender.updated_bytes > 0) {
+                sender.client.send(DATA, END_STREAM, 1, rest);
+            }
+        }
+        wide += usize::from(is_wide);
+    }
+    assert_eq!(wide, 5);
+}

@@ -12,23 +12,32 @@ use h2::server::Connection;
 use kvorum_member::memory::{Account, WideWindow};
 use kvorum_net::bursts::Bodies;
 
-use super::GatheringSocket;
+use super::{Flusher, GatheringSocket};
 use crate::limits::CONNECTION_WINDOW_BYTES;
 
 /// Keeps the connection's window below HTTP/2's maximum of 2 GiB.
 const PAUSED_BYTES_MAX: u32 = 1 << 30;
 
 pub struct ReceiveWindows {
-    /// Set while the streams have wide windows.
-    wide: Option<WideWindow>,
-    /// Whether h2 has yet to narrow the windows. It does so when the client acknowledges the setting.
-    is_narrowing: bool,
+    width: Width,
+    /// Kept until the requests that the client has sent through wide windows no longer wait for their grants.
+    permit: Option<WideWindow>,
+    /// The SETTINGS frames that the member has sent, including that of the handshake.
+    sent_settings: u64,
     connection_bytes: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Width {
+    Narrow,
+    Wide,
+    /// The client and h2 use wide windows until the client acknowledges the setting.
+    Narrowing,
 }
 
 impl Default for ReceiveWindows {
     fn default() -> Self {
-        Self { wide: None, is_narrowing: false, connection_bytes: CONNECTION_WINDOW_BYTES }
+        Self { width: Width::Narrow, permit: None, sent_settings: 1, connection_bytes: CONNECTION_WINDOW_BYTES }
     }
 }
 
@@ -41,29 +50,43 @@ impl ReceiveWindows {
     pub fn adapt(
         &mut self,
         connection: &mut Connection<GatheringSocket, impl Buf>,
+        socket: &Flusher,
         account: &Account,
         bodies: &Bodies,
     ) -> bool {
-        if self.is_narrowing {
-            self.is_narrowing = !bodies.reopen_windows(account.stream_window);
+        if self.width == Width::Narrowing
+            && socket.acknowledged_settings() >= self.sent_settings
+            && bodies.reopen_windows(account.stream_window)
+        {
+            self.width = Width::Narrow;
         }
 
-        let wants_wide = account.has_arriving_request() && account.paused_window() == 0;
+        let paused_bytes = account.paused_window().min(PAUSED_BYTES_MAX);
+        let wants_wide = account.has_arriving_request() && paused_bytes == 0;
+        if wants_wide && self.permit.is_none() {
+            self.permit = account.widen(CONNECTION_WINDOW_BYTES as usize);
+        }
+
+        let change = match (self.width, wants_wide && self.permit.is_some()) {
+            (Width::Narrow | Width::Narrowing, true) => Some((Width::Wide, CONNECTION_WINDOW_BYTES)),
+            (Width::Wide, false) => Some((Width::Narrowing, account.stream_window)),
+            _ => None,
+        };
         let mut has_changed = false;
-        if wants_wide && self.wide.is_none() {
-            self.wide = account.widen(CONNECTION_WINDOW_BYTES as usize);
-            self.wide.take_if(|_| connection.set_initial_window_size(CONNECTION_WINDOW_BYTES).is_err());
-            has_changed = self.wide.is_some();
-        } else if !wants_wide && self.wide.is_some() {
-            has_changed =
-                self.wide.take_if(|_| connection.set_initial_window_size(account.stream_window).is_ok()).is_some();
-            self.is_narrowing |= has_changed;
+        if let Some((width, bytes)) = change
+            && connection.set_initial_window_size(bytes).is_ok()
+        {
+            self.width = width;
+            self.sent_settings += 1;
+            has_changed = true;
+        }
+        if self.width == Width::Narrow && paused_bytes == 0 {
+            self.permit = None;
         }
 
         // Requests that wait for memory must not take the window of those that have it. With wide windows, they would
         // take the addition too.
-        let paused_bytes = if self.wide.is_none() { account.paused_window().min(PAUSED_BYTES_MAX) } else { 0 };
-        let connection_bytes = CONNECTION_WINDOW_BYTES + paused_bytes;
+        let connection_bytes = CONNECTION_WINDOW_BYTES + if self.width == Width::Wide { 0 } else { paused_bytes };
         if std::mem::replace(&mut self.connection_bytes, connection_bytes) != connection_bytes {
             connection.set_target_window_size(connection_bytes);
         }

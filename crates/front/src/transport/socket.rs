@@ -57,6 +57,11 @@ impl Flusher {
         self.0.borrow().socket.has_frames()
     }
 
+    /// See [`ClientSocket::acknowledged_settings`].
+    pub fn acknowledged_settings(&self) -> u64 {
+        self.0.borrow().socket.acknowledged_settings()
+    }
+
     /// Checks the pings received since the last call; `has_calls` says whether calls are in progress. Returns false if
     /// the client pings too often.
     pub fn check_pings(&self, has_calls: impl FnOnce() -> bool) -> bool {

@@ -338,11 +338,13 @@ fn windows_are_wide_only_while_memory_is_plentiful() {
     let account = Account::for_test();
     let widen_all = || Vec::from_iter(std::iter::from_fn(|| account.widen(4 * MIB)));
     let wide = widen_all();
-    assert_eq!((wide.len(), widen_all().len()), (14, 0));
+    assert_eq!((wide.len(), widen_all().len()), (6, 0));
     drop(wide);
 
     let _held = account.charge(Purpose::Transfer, 160 * MIB);
     assert_eq!(widen_all().len(), 1);
+    let _more = account.charge(Purpose::Transfer, 13 * MIB);
+    assert_eq!(widen_all().len(), 0);
 }
 
 #[test]

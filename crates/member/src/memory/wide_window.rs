@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Budget;
 
-/// Wide windows together may take one part in this many of the free memory for calls. Grants may take half of that
-/// memory, so a sixth stays for the calls that wait.
-const FREE_BYTES_PER_WINDOW_BYTE: usize = 3;
+/// No further window becomes wide once those that are have one part in this many of the free memory for calls. Grants
+/// may take half of that memory, and the calls that wait need most of the rest.
+const FREE_BYTES_PER_WINDOW_BYTE: usize = 8;
 
 /// The permission of one connection to have a wide flow-control window, until it is dropped. It is no
 /// [`Charge`](super::Charge), because most clients never fill the window, and must not be rejected or evicted for it.
@@ -18,8 +18,9 @@ pub struct WideWindow {
 
 impl WideWindow {
     pub(super) fn try_new(budget: &Arc<Budget>, bytes: usize) -> Option<Self> {
-        let bytes_max = budget.capacity().saturating_sub(budget.call_bytes()) / FREE_BYTES_PER_WINDOW_BYTE;
-        let widened = |before: usize| Some(before + bytes).filter(|after| *after <= bytes_max);
+        let free_bytes = budget.capacity().saturating_sub(budget.call_bytes());
+        let has_room = |wide_bytes: usize| bytes <= free_bytes && wide_bytes < free_bytes / FREE_BYTES_PER_WINDOW_BYTE;
+        let widened = |wide_bytes: usize| has_room(wide_bytes).then_some(wide_bytes + bytes);
         budget.wide_window_bytes.fetch_update(Relaxed, Relaxed, widened).ok()?;
         Some(Self { budget: Arc::clone(budget), bytes })
     }
