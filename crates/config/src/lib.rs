@@ -41,6 +41,7 @@ mod notices;
 mod old_names;
 mod packages;
 mod parsing;
+mod review;
 mod setting;
 mod spelling;
 mod tentative;

@@ -15,14 +15,13 @@ use kvorum_telemetry::log::{Level, LogConfig, Value as LogValue};
 use super::arguments::Values;
 use super::flags::{self, Nanoseconds};
 use super::memory::MemoryPlan;
-use super::misconfiguration::review;
 use super::types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, RequestsConfig, StoreConfig};
 use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
     Misconfiguration, Mistake, Notice, ProposalLimits, Rejection, StartCheck, TracesConfig,
     WATCH_PROGRESS_INTERVAL_MIN, archive, beside_file, bitnami, certs_dir, default_host, error, file, limits, logging,
-    nonzero_or, notices, tentative, tls,
+    nonzero_or, notices, review, tentative, tls,
 };
 
 /// The largest size of a configuration file. A larger file was named by mistake, and may be a snapshot.

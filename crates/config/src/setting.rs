@@ -12,7 +12,7 @@ pub(super) struct Setting {
     pub source: Source,
 }
 
-/// A setting that was given, but not applied. [`review`](super::misconfiguration::review) decides whether a protection is missing.
+/// A setting that was given, but not applied. [`review`](super::review) decides whether a protection is missing.
 #[derive(Clone)]
 pub(super) struct Unused {
     pub setting: Setting,

@@ -7,20 +7,20 @@ use std::path::{Path, PathBuf};
 
 use kvorum_base::shell::unquoted;
 
-use super::flaws::Flaw;
-use super::guards::{Content, meant_bool};
-use super::{Misconfiguration, Reason, Source};
-use crate::arguments::Values;
-use crate::flags::{self, Flag, Group, Kind, Value};
-use crate::packages::names_package;
-use crate::setting::{Setting, Unused};
-use crate::tls::{CLIENT_FLAGS, PEER_FLAGS};
-use crate::variable_names::variable_of;
-use crate::{Notice, certs_dir};
+use super::arguments::Values;
+use super::flags::{self, Flag, Group, Kind, Value};
+use super::misconfiguration::flaws::Flaw;
+use super::misconfiguration::guards::{Content, meant_bool};
+use super::misconfiguration::{Misconfiguration, Reason, Source};
+use super::packages::names_package;
+use super::setting::{Setting, Unused};
+use super::tls::{CLIENT_FLAGS, PEER_FLAGS};
+use super::variable_names::variable_of;
+use super::{Notice, certs_dir};
 
 /// Lists the misconfigurations, and removes the ordinary warnings that they replace from `notices`. Turns the archive
 /// off if it would be created in the wrong place.
-pub(crate) fn misconfigurations(values: &mut Values, notices: &mut Vec<Notice>) -> Vec<Misconfiguration> {
+pub(super) fn misconfigurations(values: &mut Values, notices: &mut Vec<Notice>) -> Vec<Misconfiguration> {
     let mut found = Vec::new();
     for Unused { setting, reason, notice } in std::mem::take(&mut values.unused) {
         if is_missed(&setting, &reason, values) {
