@@ -1,5 +1,6 @@
 //! Settings that guard access or data, and are not in effect as they were meant. [`guards`] is the table of these
-//! settings, [`flaws`] recognizes values that nobody can have meant, and [`review`](super::review) finds the misconfigurations.
+//! settings, [`flaws`] recognizes values that nobody can have meant, and [`review`](super::review) finds the
+//! misconfigurations.
 //!
 //! This module has their only wording: the log, `kvorum --check` and `kvorumctl why` all show it. No wording quotes the
 //! value of a setting, which may be a secret.

@@ -12,7 +12,7 @@ mod settings;
 
 use std::fmt;
 
-use self::data::Stored;
+use self::resources::Stored;
 use kvorum_base::golang::printable;
 use kvorum_config::machine::check_writable;
 

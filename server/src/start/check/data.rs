@@ -28,7 +28,7 @@ use kvorum_store::backend::Bucket;
 use kvorum_store::keyspace::{alarm, cluster, members};
 use kvorum_store::{Member, Version};
 
-use super::resources::Sizes;
+use super::resources::{Sizes, Stored};
 use super::{Findings, Severity, check_writable, roles};
 use crate::start::decision::settings_of;
 use crate::start::take_over::check_store;
@@ -38,12 +38,6 @@ use kvorum_config::{ClusterState, Config};
 
 /// How many times a read of etcd's files is tried. A running etcd may change them during a read.
 const READ_ATTEMPTS: usize = 5;
-
-/// What the other checks need to know about the data.
-pub(super) enum Stored {
-    Etcd { members: usize, sizes: Option<Sizes> },
-    Kvorum { index_bytes: u64 },
-}
 
 /// What the buckets for the cluster, its members, alarms and roles hold in a database of etcd.
 #[derive(Default)]

@@ -6,7 +6,6 @@ use kvorum_store::backend::Bucket;
 use prost::Message as _;
 
 use super::Findings;
-use super::data::Stored;
 use crate::start::folders::free_bytes;
 use kvorum_config::Config;
 use kvorum_member::core::archive_tap::ArchiveTap;
@@ -25,6 +24,12 @@ const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// `--check` warns if the data take at least this percentage of the quota, or of the memory for keys.
 const QUOTA_PERCENT_REPORTED: u64 = 90;
+
+/// What the check of the data directory has found.
+pub(super) enum Stored {
+    Etcd { members: usize, sizes: Option<Sizes> },
+    Kvorum { index_bytes: u64 },
+}
 
 /// The size of a database of etcd, and estimates of what its data will need in Kvorum.
 #[derive(Clone, Copy, Default)]
