@@ -309,8 +309,8 @@ flags! {
         /// Folder from 'kvorumutl certs', with ca.crt, member-${name}.crt and member-${name}.key. Gives both ports
         /// mutual TLS; their URLs must be https.
         CERTS_DIR: Text = "certs-dir", default "";
-        /// The memory that the member may use, in bytes, if it cannot find its limit or shares the machine (0: the limit
-        /// that it finds). A lower limit of the cgroup or the machine still applies.
+        /// The memory that the member may use, in bytes, if it cannot find its limit or shares the machine (0: the
+        /// limit that it finds). A lower limit of the cgroup or the machine still applies.
         MEMORY_LIMIT_BYTES: Unsigned = "memory-limit-bytes", default "0";
         /// Memory for current values, in bytes. Other values are read from the database. Unless given, it is at most a
         /// quarter of what the memory limit of the process has above 256 MiB.
