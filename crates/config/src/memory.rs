@@ -54,8 +54,8 @@ impl MemoryPlan {
         self.limit / 16
     }
 
-    /// What the index and the streams may take together. They may borrow from the reserve, whose fixed part is
-    /// seldom used up, as long as the measured process stays below its ceiling.
+    /// What the index and the streams may take together. The index may borrow from the reserve, as long as the measured
+    /// process stays below its ceiling.
     pub fn lasting_max(self) -> u64 {
         self.shared() + (self.reserve() / 4).min(BORROWED_BYTES_MAX)
     }
@@ -84,8 +84,8 @@ impl MemoryPlan {
         (self.limit / 7).min(ProposalLimits::default().bytes as u64) as usize
     }
 
-    /// How many connection threads fit by default. Each keeps up to 16 MiB of freed pages and of replies beyond the
-    /// budget, and the reserve has an eighth of the limit for that. Its fixed part covers two threads.
+    /// How many connection threads fit by default. Each keeps freed pages, and may take one reply beyond the budget.
+    /// The reserve's eighth of the limit allows 16 MiB for each thread, and its fixed part covers two threads.
     pub fn threads_max(self) -> usize {
         usize::try_from(self.limit / 8 / (16 * MIB)).unwrap_or(usize::MAX).max(2)
     }
