@@ -100,11 +100,13 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
                 Ok(CompactionStep::Blocked) => {
                     // Begin the task anew, so that the wait for readers is not reported as a stalled compaction.
                     task = Some(core.records.tasks.begin(TaskKind::Compacting));
+
+                    // Begin to count before the first sleep, in which a fast client writes many megabytes.
+                    let limits = core.config.requests.copy_limits;
+                    let growth = growth.get_or_insert_with(|| Growth::from_now(backend, folder, limits));
                     std::thread::sleep(READER_CHECK_INTERVAL);
                     core.machine().writer().record_wait(READER_CHECK_INTERVAL);
 
-                    let limits = core.config.requests.copy_limits;
-                    let growth = growth.get_or_insert_with(|| Growth::from_now(backend, folder, limits));
                     if growth.shortage().is_some() || core.is_index_full() {
                         core.machine().writer().end_waits();
                     }
