@@ -81,6 +81,13 @@ impl Release {
         let mut build = Command::new(tools::cargo());
         build.current_dir(work).args(["build", "--workspace", "--example=features", "--profile", PROFILE.0]);
         build.args(PROGRAMS.map(|program| format!("--bin={program}")));
+        // As in this workspace's profile, or none of the copied libraries would fit.
+        build.arg(format!(r#"--config=profile.{}.package."*".codegen-units=1"#, PROFILE.0));
+        // Some libraries ship a toolchain file. rustup's `rustc` would obey it, unlike the one beside this cargo.
+        let rustc = tools::cargo().with_file_name("rustc");
+        if rustc.is_file() && std::env::var_os("RUSTC").is_none() {
+            build.env("RUSTC", rustc);
+        }
         build.env("CARGO_TARGET_DIR", work.join("target")).env("CARGO_BUILD_BUILD_DIR", work.join("target"));
         build.env("CARGO_INCREMENTAL", "0").env("KVORUM_GIT_SHA", &self.commit);
         tools::run(&mut build).expect("a release must build");
