@@ -172,7 +172,7 @@ fn control_group_bytes(root: &Path) -> Option<u64> {
     limits.into_iter().min()
 }
 
-/// The folders of the process's cgroups that may have this controller, and of the groups above them.
+/// The directories of the process's cgroups that may have `controller`, and those of their ancestors.
 pub fn control_groups(root: &Path, controller: &str) -> Vec<PathBuf> {
     let read = |path: &str| String::from_utf8_lossy(&std::fs::read(root.join(path)).unwrap_or_default()).into_owned();
     let groups = read("proc/self/cgroup");
@@ -227,6 +227,11 @@ mod tests {
                 let resident = index + plan.values(index);
                 assert_eq!(plan.reserve() + resident + plan.calls(resident), plan.limit);
             }
+
+            // Only the reserve pays for what a full index borrows.
+            let full = plan.index_max();
+            assert_eq!((plan.values(full), plan.calls(full)), (0, plan.calls_min()));
+            assert_eq!(plan.reserve() + full + plan.calls(full), plan.limit + BORROWED_BYTES_MAX);
         }
     }
 
