@@ -56,8 +56,8 @@ pub fn bytes_field(message: &[u8], number: u64) -> Option<&[u8]> {
     bytes_fields(message, number).last()
 }
 
-/// At most how many strings, bytes and nested messages the lists of a message have at all levels. Each takes two bytes
-/// on the wire, and up to hundreds when it is decoded. The type of the message must not contain itself.
+/// An upper bound for the strings, bytes and messages in all repeated fields of a message, including nested ones. An
+/// item may take two bytes on the wire, and hundreds when it is decoded. The message's type must not be recursive.
 #[must_use]
 pub fn count_list_items(mut message: &[u8], fields: Fields) -> usize {
     let mut count = 0;

@@ -77,7 +77,7 @@ const RULES: &[fn(&Cluster) -> Vec<Finding>] = &[
     warnings::findings,
 ];
 
-/// Each report may have a thousand items in its lists, which is several times what a member sends.
+/// Bounds the memory of a decoded request. The largest request may have a thousand list items for each report.
 const EXAMINED_ITEMS_MAX: usize = EXAMINED_MEMBERS_MAX * 1024;
 
 /// A request with a list of this length, which would make the diagnosis slow.

@@ -18,11 +18,11 @@ pub(crate) struct Guard {
     pub preset: Option<&'static str>,
 }
 
-/// With which values an operator relies on a flag.
+/// Which values of a flag ask for a protection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Protects {
     Never,
-    /// With any value, or as a switch that is on.
+    /// Any value that is not empty. A boolean flag must be true.
     WhenSet,
     WhenOff,
     BothWays,
@@ -33,7 +33,7 @@ enum Protects {
 pub(crate) enum Content {
     /// A path that the member creates, so that a wrong path causes no error.
     CreatedPath,
-    /// The names that a certificate must have.
+    /// The host names or common names of which a client's or peer's certificate must have one.
     AllowedNames,
     /// The web pages that may call the member.
     AllowedPages,
@@ -42,7 +42,7 @@ pub(crate) enum Content {
     Other,
 }
 
-/// Without a row, a flag of the groups `Security`, `Auth` and `Own` protects when it is set, and any other flag never.
+/// A flag without a row counts as `WhenSet` in the groups `Security`, `Auth` and `Own`, and as `Never` in all others.
 const GUARDS: &[Guard] = {
     use Content::{AllowedNames, AllowedPages, CertificateCheck, CreatedPath};
     use Protects::{BothWays, Never, WhenOff, WhenSet};

@@ -12,7 +12,7 @@ use crate::{DiskError, Marker, MemberFiles};
 
 pub(super) const FILE: &str = Marker::LogId.name();
 
-/// The digits of the largest `u128`. With a fixed length, the file can be overwritten in place.
+/// An id is padded to the digits of the largest `u128`, so that `log-id` keeps its length when it is overwritten.
 const ID_DIGITS: usize = 39;
 
 #[derive(Clone, Copy)]

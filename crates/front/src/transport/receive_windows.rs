@@ -31,7 +31,7 @@ pub struct ReceiveWindows {
 enum Width {
     Narrow,
     Wide,
-    /// The client and h2 use wide windows until the client acknowledges the setting.
+    /// The member has sent SETTINGS with the narrow window. Streams stay wide until the client acknowledges that frame.
     Narrowing,
 }
 

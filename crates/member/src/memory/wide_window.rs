@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Budget;
 
-/// No further window becomes wide once those that are have one part in this many of the free memory for calls. Grants
-/// may take half of that memory, and the calls that wait need most of the rest.
+/// No further connection gets a wide window once all wide windows add up to the free memory for calls divided by this
+/// number. Grants may take half of that memory, and waiting calls need most of the rest.
 const FREE_BYTES_PER_WINDOW_BYTE: usize = 8;
 
 /// The permission of one connection to have a wide flow-control window, until it is dropped. It is no

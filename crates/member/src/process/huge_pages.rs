@@ -16,7 +16,7 @@ pub fn postpone() {
     IS_POSTPONED.store(set_disabled(true), Ordering::Relaxed);
 }
 
-/// With little memory, keeps huge pages off for good.
+/// Keeps transparent huge pages off until the process ends, if its memory limit is too low for them.
 pub fn forgo_if_tight(memory: MemoryPlan) {
     if memory.is_tight() {
         IS_POSTPONED.store(false, Ordering::Relaxed);
