@@ -39,9 +39,12 @@ mod suppression;
 mod tests;
 mod warnings;
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use kvorum_api::descriptors::Described;
 use kvorum_api::fields::{bytes_fields, count_list_items};
-use kvorum_api::kvorumpb::{ExamineRequest, ExamineResponse, MemberReport};
+use kvorum_api::kvorumpb::{ExamineRequest, ExamineResponse, MemberReport, SlowRequest};
 
 use crate::findings::Finding;
 use crate::limits::EXAMINED_MEMBERS_MAX;
@@ -144,6 +147,26 @@ fn list_lengths(report: &MemberReport) -> [usize; 19] {
         report.lock_queues.len(),
         report.duplicates.iter().map(|duplicate| 1 + duplicate.addresses.len()).sum(),
     ]
+}
+
+/// The [`SLOW_REQUESTS_MAX`] requests that a diagnosis considers, slowest first. The methods take turns, so that the
+/// slow puts of one incident do not displace the huge ranges of the next.
+pub fn considered_requests<'a>(requests: impl IntoIterator<Item = &'a SlowRequest>) -> Vec<SlowRequest> {
+    let mut requests = Vec::from_iter(requests);
+    requests.sort_by_key(|request| Reverse(request.microseconds));
+
+    let mut taken: BTreeMap<&str, usize> = BTreeMap::new();
+    let with_turn = |request: &'a SlowRequest| {
+        let turn = taken.entry(&request.method).or_default();
+        *turn += 1;
+        (*turn, request)
+    };
+    let mut turns = Vec::from_iter(requests.into_iter().map(with_turn));
+    turns.sort_by_key(|(turn, _)| *turn);
+    turns.truncate(SLOW_REQUESTS_MAX as usize);
+
+    turns.sort_by_key(|(_, request)| Reverse(request.microseconds));
+    turns.into_iter().map(|(_, request)| request.clone()).collect()
 }
 
 /// Diagnoses the cluster with this id. The order of the reports does not matter. The answer has no header.

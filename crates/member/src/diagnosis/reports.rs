@@ -20,7 +20,7 @@ use kvorum_peer::Dialer;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::stalls::Stuck;
 use kvorum_store::Member;
-use kvorum_telemetry::diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, SLOW_REQUESTS_MAX};
+use kvorum_telemetry::diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, SLOW_REQUESTS_MAX, considered_requests};
 use kvorum_telemetry::limits::{DISCONNECTIONS_AGE_MAX, MISCONFIGURATIONS_MAX};
 use prost::Message as _;
 
@@ -77,11 +77,13 @@ pub async fn own(core: &Core) -> MemberReport {
     let (machine_network_bytes, network_bytes) = diagnostics::network_bytes(core);
     let most_connected = core.records.activity.most_connected();
     let last_entry = core.raft().consensus().last_position();
+    let all_recent = SlowRequestsRequest { limit: u32::MAX, ..SLOW_REQUESTS };
+    let recent_slow_requests = diagnostics::slow_requests(core, &all_recent);
 
     let mut report = MemberReport {
         cluster_id: core.config.cluster_id,
         activity: Some(activity),
-        slow_requests: diagnostics::slow_requests(core, &SLOW_REQUESTS),
+        slow_requests: considered_requests(&recent_slow_requests),
         term: core.term().0,
         members: core.reader.members().members.values().map(listed).collect(),
         leaderless_milliseconds,

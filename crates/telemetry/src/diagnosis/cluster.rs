@@ -12,8 +12,8 @@ use kvorum_api::kvorumpb::{
 };
 use kvorum_base::ids::to_hex;
 
-use super::SLOW_REQUESTS_MAX;
 use super::connections::classify;
+use super::considered_requests;
 use crate::findings::Subject;
 use crate::findings::words::{listed, plain};
 use crate::outlook::pauses::Paused;
@@ -187,9 +187,7 @@ impl Cluster {
         }
         members.sort_by_key(|member| (member.activity.member_name.clone(), member.id));
         strangers.sort_by(|one, other| one.report.endpoint.cmp(&other.report.endpoint));
-        let mut slow_requests: Vec<_> = members.iter().flat_map(|own| &own.report.slow_requests).cloned().collect();
-        slow_requests.sort_by_key(|request| Reverse(request.microseconds));
-        slow_requests.truncate(SLOW_REQUESTS_MAX as usize);
+        let slow_requests = considered_requests(members.iter().flat_map(|own| &own.report.slow_requests));
         for silent in &mut silent_endpoints {
             silent.set_kind(classify(silent.kind(), &silent.reason));
         }

@@ -71,17 +71,24 @@ fn huge_ranges(cluster: &Cluster) -> Option<Finding> {
     const READING: &[GrpcMethod] = &[GrpcMethod::Range, GrpcMethod::RangeStream, GrpcMethod::Txn];
     let client = cluster.usage(|member| &member.clients).into_iter().max_by_key(|client| client.sent_bytes)?;
     let sent: u64 = cluster.intervals().map(|interval| interval.sent_bytes).sum();
+    let is_much = |bytes: u64| bytes * 100 >= sent * RANGES_PERCENT && bytes > HUGE_REPLY_BYTES;
     // What a client gets also includes events and snapshots.
-    let reading = cluster.usage(|member| &member.methods).into_iter().filter(|method| is_one_of(&method.name, READING));
-    let read = client.sent_bytes.min(reading.map(|method| method.sent_bytes).sum());
+    let mut reading = cluster.usage(|member| &member.methods);
+    reading.retain(|method| is_one_of(&method.name, READING));
+    let read = client.sent_bytes.min(reading.iter().map(|method| method.sent_bytes).sum());
+
+    // Small calls lower the mean reply of a client, a method or a prefix, but seldom of all three.
+    let prefix = cluster.usage(|member| &member.prefixes).into_iter().max_by_key(|prefix| prefix.sent_bytes);
+    let is_huge_on_average = |bytes: u64, calls: u64| is_much(bytes) && bytes / calls.max(1) >= HUGE_REPLY_BYTES;
+    let has_huge_mean = is_huge_on_average(read, client.calls)
+        || reading.iter().chain(&prefix).any(|usage| is_huge_on_average(usage.sent_bytes, usage.calls));
     let is_huge = |one: &&SlowRequest| one.method == GrpcMethod::Range.path() && one.sent_bytes >= HUGE_REPLY_BYTES;
     let example = cluster.slow_requests.iter().filter(is_huge).find(|request| ip_of(&request.client) == client.name);
-    let is_much = read * 100 >= sent * RANGES_PERCENT && read > HUGE_REPLY_BYTES;
-    if !is_much || (read / client.calls.max(1) < HUGE_REPLY_BYTES && example.is_none()) {
+    if !is_much(read) || !(has_huge_mean || example.is_some()) {
         return None;
     }
+
     let user = example.map_or_else(|| cluster.main_user(|usage| usage.sent_bytes), |example| example.user.clone());
-    let prefix = cluster.usage(|member| &member.prefixes).into_iter().max_by_key(|prefix| prefix.sent_bytes);
     let keys = match example {
         Some(example) => format!(", for example {} ({})", example.content, size(example.sent_bytes)),
         None => prefix.map_or(String::new(), |prefix| format!(", mostly under {}", quote(&*prefix.name))),
