@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
+use kvorum_api::{MemberId, kvorumpb};
 use kvorum_auth::Authenticator;
 use kvorum_base::urls::Url;
 use kvorum_config::{Config, Misconfiguration};
@@ -30,12 +30,18 @@ use kvorum_telemetry::traces::{MemberNames, Traces};
 use kvorum_watch::WatchPublisher;
 use parking_lot::Mutex;
 
+use crate::start::StartError;
 use crate::start::client_port::worker_count;
 use crate::start::recovery::checkpoint_interval;
-use crate::start::{StartError, archive};
 
 /// Builds the `Core` around the recovered replica. Starts none of the threads that drive the core.
-pub fn core(config: &Config, replica: ReplicaParts, backend: &LmdbBackend, authenticator: Authenticator) -> Arc<Core> {
+pub fn core(
+    config: &Config,
+    replica: ReplicaParts,
+    backend: &LmdbBackend,
+    authenticator: Authenticator,
+    ended_archive: Option<kvorumpb::Misconfiguration>,
+) -> Arc<Core> {
     let mut metrics = Metrics::with_detail(config.listen.extensive_metrics);
     metrics.open_read_transactions = backend.open_reads();
     let metrics = Arc::new(metrics);
@@ -48,7 +54,7 @@ pub fn core(config: &Config, replica: ReplicaParts, backend: &LmdbBackend, authe
         authenticator,
     };
     Arc::new(Core::new(
-        core_config(config, replica.member_id, replica.cluster_id),
+        core_config(config, replica.member_id, replica.cluster_id, ended_archive),
         replica,
         parts,
         worker_count(config),
@@ -90,7 +96,12 @@ fn audit(config: &Config, replica: &ReplicaParts, metrics: &Arc<Metrics>) -> Opt
     Some(audit)
 }
 
-fn core_config(config: &Config, member_id: MemberId, cluster_id: u64) -> CoreConfig {
+fn core_config(
+    config: &Config,
+    member_id: MemberId,
+    cluster_id: u64,
+    ended_archive: Option<kvorumpb::Misconfiguration>,
+) -> CoreConfig {
     let misconfigurations = config.misconfigurations().iter().map(Misconfiguration::to_message).collect::<Vec<_>>();
     CoreConfig {
         name: config.name.clone(),
@@ -106,7 +117,7 @@ fn core_config(config: &Config, member_id: MemberId, cluster_id: u64) -> CoreCon
         listen_peer_urls: config.listen.listen_peer_urls.iter().map(ToString::to_string).collect(),
         shown_settings: config.shown_settings(),
         compared_settings: config.compared_settings(),
-        misconfigurations: archive::check_continuity(config).into_iter().chain(misconfigurations).collect(),
+        misconfigurations: ended_archive.into_iter().chain(misconfigurations).collect(),
         data_dir: std::path::absolute(&config.files.data_dir).unwrap_or_else(|_| config.files.data_dir.clone()),
         corrupt_check_interval: nonzero(config.cluster.corrupt_check_time),
         compact_hash_check_interval: nonzero(config.cluster.compact_hash_check_time)

@@ -156,7 +156,8 @@ impl<'a> Listening<'a> {
             memory_lock::lock()?;
         }
 
-        let core = assembly::core(config, replica, &opened.backend, authenticator);
+        let ended_archive = archive::check_continuity(config);
+        let core = assembly::core(config, replica, &opened.backend, authenticator, ended_archive);
         let is_first_run = core.raft().consensus().term() <= BOOTSTRAP_TERM;
         kvorum_replica::restore::keep_term_rising(core.raft().consensus_mut(), &core.reader, recovery::since_epoch());
         let repair_files = RepairFiles::of(config);
