@@ -133,7 +133,7 @@ pub mod range_request {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The keys that match, in the requested order. Empty if only the count was requested.
@@ -163,7 +163,7 @@ pub struct PutRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The key before the put, if that was requested and the key existed.
@@ -181,7 +181,7 @@ pub struct DeleteRangeRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteRangeResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// How many keys were deleted.
@@ -356,7 +356,7 @@ pub struct TxnRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TxnResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// Whether all comparisons held, so that the first branch was executed.
@@ -375,7 +375,7 @@ pub struct CompactionRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompactionResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
@@ -388,7 +388,7 @@ pub struct HashKvRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HashKvResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// A checksum of all revisions of all keys between the two revisions below. Members that agree on both have the
@@ -404,7 +404,7 @@ pub struct HashKvResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HashResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// A checksum of the member's whole database. It differs between sound members, so compare the hashes of their
@@ -535,7 +535,7 @@ pub struct LeaseGrantRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseGrantResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The id of the new lease.
@@ -555,7 +555,7 @@ pub struct LeaseRevokeRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseRevokeResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
@@ -583,7 +583,7 @@ pub struct LeaseKeepAliveRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseKeepAliveResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The id of the lease.
@@ -602,7 +602,7 @@ pub struct LeaseTimeToLiveRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseTimeToLiveResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The id of the lease.
@@ -628,7 +628,7 @@ pub struct LeaseStatus {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LeaseLeasesResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// All leases that exist.
@@ -662,7 +662,7 @@ pub struct MemberAddRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberAddResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The new member, with its id.
@@ -679,7 +679,7 @@ pub struct MemberRemoveRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberRemoveResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// All members after the change.
@@ -695,7 +695,7 @@ pub struct MemberUpdateRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberUpdateResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// All members after the change.
@@ -709,7 +709,7 @@ pub struct MemberListRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberListResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// All members, including learners and those that have not started.
@@ -723,7 +723,7 @@ pub struct MemberPromoteRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MemberPromoteResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// All members after the change.
@@ -734,7 +734,7 @@ pub struct MemberPromoteResponse {
 pub struct DefragmentRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DefragmentResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
@@ -745,7 +745,7 @@ pub struct MoveLeaderRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveLeaderResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
@@ -811,7 +811,7 @@ pub struct AlarmMember {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AlarmResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The alarms that are raised, or those that the request has raised or disarmed.
@@ -869,7 +869,7 @@ pub mod downgrade_request {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DowngradeResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The cluster's present version.
@@ -885,7 +885,7 @@ pub struct DowngradeVersionTestRequest {
 pub struct StatusRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The version of etcd that the member runs or matches.
@@ -1031,19 +1031,19 @@ pub struct AuthRoleRevokePermissionRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthEnableResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthDisableResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthStatusResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// Whether calls need a user.
@@ -1056,7 +1056,7 @@ pub struct AuthStatusResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AuthenticateResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// What later calls send instead of the password.
@@ -1065,13 +1065,13 @@ pub struct AuthenticateResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserAddResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserGetResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The names of the user's roles.
@@ -1080,37 +1080,37 @@ pub struct AuthUserGetResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserDeleteResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserChangePasswordResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserGrantRoleResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserRevokeRoleResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleAddResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuthRoleGetResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The ranges of keys that the role may read or write.
@@ -1119,7 +1119,7 @@ pub struct AuthRoleGetResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleListResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The names of all roles.
@@ -1128,7 +1128,7 @@ pub struct AuthRoleListResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthUserListResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
     /// The names of all users.
@@ -1137,19 +1137,19 @@ pub struct AuthUserListResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleDeleteResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleGrantPermissionResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuthRoleRevokePermissionResponse {
-    /// Who has answered, and at which revision.
+    /// The member that has answered, and its revision.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
 }
