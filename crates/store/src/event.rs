@@ -1,5 +1,7 @@
 //! Events for watchers: the changes of each revision, in order, encoded once.
 
+use smallvec::SmallVec;
+
 use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::{KvBytes, Revision};
 
@@ -45,11 +47,14 @@ impl Event {
     }
 }
 
+/// The events of a revision. Most revisions have one, which needs no allocation.
+pub type Events = SmallVec<[Event; 1]>;
+
 /// All changes of one main revision. Watchers receive a batch completely or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventBatch {
     pub revision: i64,
-    pub events: Vec<Event>,
+    pub events: Events,
     /// Set if the revision deleted so many keys that `events` lacks the events for some of them (a bulk deletion).
     /// Watchers of those keys must read the revision from history, where batches are always complete.
     pub omitted: Option<Box<OmittedDeletions>>,

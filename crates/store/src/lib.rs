@@ -58,7 +58,7 @@ pub use decode::{
     has_too_many_ops,
 };
 pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError, RecordError};
-pub use event::{Event, EventBatch, EventKind, OmittedDeletions, Previous};
+pub use event::{Event, EventBatch, EventKind, Events, OmittedDeletions, Previous};
 pub use keyspace::membership_v2::membership_v2_json;
 pub use kv::change_counts::Census;
 pub use kv::compaction::{CompactionStep, HashJob};

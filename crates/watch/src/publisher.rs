@@ -183,17 +183,17 @@ impl WatchPublisher {
     /// Calls must be in revision order, one at a time. Each call must come after the store's readers can see the
     /// batches, and before any client gets a reply for them. Then a watch that is created after such a reply starts at
     /// the reply's revision or later.
-    pub fn publish(&self, batches: Arc<[EventBatch]>) {
+    pub fn publish(&self, batches: Vec<EventBatch>) {
         self.push(batches, None);
     }
 
     /// Like [`Self::publish`], but also pins the revisions, so that a compaction waits for synced watchers that fall
     /// behind on them. The caller must have held the store's writer since it applied the batches.
-    pub fn publish_pinned(&self, batches: Arc<[EventBatch]>, reader: &Reader) {
+    pub fn publish_pinned(&self, batches: Vec<EventBatch>, reader: &Reader) {
         self.push(batches, Some(reader));
     }
 
-    fn push(&self, batches: Arc<[EventBatch]>, reader: Option<&Reader>) {
+    fn push(&self, batches: Vec<EventBatch>, reader: Option<&Reader>) {
         let Some((first, last)) = batches.first().zip(batches.last()) else { return };
 
         // Store the revision first, then read `active`. A thread that gets its first watcher sets `active` first, then
@@ -205,7 +205,7 @@ impl WatchPublisher {
         if active.peek().is_some() {
             let bytes = memory_bytes(&batches);
             let pin = reader.map(|reader| PinnedHistory::new(reader, first.revision));
-            let published = Published { batches, pin };
+            let published = Published { batches: batches.into(), pin };
             active.for_each(|thread| thread.push(&published, bytes));
         }
     }

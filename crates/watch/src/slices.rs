@@ -109,7 +109,8 @@ impl SlicedRevision {
     async fn read(&self, request: SliceRequest) -> Result<Rc<EventBatch>, HistoryFailure> {
         self.history.record_progress();
         let revision = request.from.main;
-        let slice = Rc::new(EventBatch { revision, events: self.history.slice(request).await?, omitted: None });
+        let events = self.history.slice(request).await?.into();
+        let slice = Rc::new(EventBatch { revision, events, omitted: None });
         self.cache.keep(&slice, memory_bytes(&slice));
         Ok(slice)
     }

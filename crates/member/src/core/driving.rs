@@ -3,7 +3,6 @@
 //! Raft's lock is never held while an entry is applied. The log thread and the thread for peers apply entries
 //! themselves if the entries are few and fast, and no other thread uses the store. The apply thread applies the rest.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -281,7 +280,7 @@ impl Core {
             self.publisher.permissions_changed();
         }
         if !output.events.is_empty() {
-            self.publisher.publish_pinned(Arc::from(std::mem::take(&mut output.events)), &self.reader);
+            self.publisher.publish_pinned(std::mem::take(&mut output.events), &self.reader);
         }
 
         let operations = machine.writer().pending_operations();

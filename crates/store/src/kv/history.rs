@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::change_counts::Census;
 use super::records::{Stored, visit_records};
 use crate::error::HistoryError;
-use crate::event::{Event, EventBatch, EventKind, Previous, key_of};
+use crate::event::{Event, EventBatch, EventKind, Events, Previous, key_of};
 use crate::keyspace::key_value::KeyValueParts;
 use crate::revision::{KvBytes, Revision};
 use crate::shared::{Pin, SharedStore};
@@ -91,7 +91,7 @@ pub(crate) fn history(
             bytes += EVENT_COST_BYTES + stored.bytes().len();
             if is_new_revision {
                 revision_bytes = 0;
-                history.batches.push(EventBatch { revision: revision.main, events: Vec::new(), omitted: None });
+                history.batches.push(EventBatch { revision: revision.main, events: Events::new(), omitted: None });
             }
             if is_in(interest, tombstone, &stored) {
                 let batch = history.batches.last_mut().expect("the revision has a batch");

@@ -20,7 +20,7 @@ use super::pending::{EntryReads, ReplyField};
 use super::range::View;
 use crate::apply::Pauses;
 use crate::backend::{BackendError, Operation};
-use crate::event::{Event, EventBatch, EventKind, OmittedDeletions, Previous};
+use crate::event::{Event, EventBatch, EventKind, Events, OmittedDeletions, Previous};
 use crate::keyspace::key_value::KeyValueParts;
 use crate::lease::{LeaseChanges, LeaseMove, MovedKeys};
 use crate::operations::OperationCounts;
@@ -86,7 +86,7 @@ pub(crate) struct WriteSession<'a> {
     /// The size of the keys that were deleted one by one.
     deleted_key_bytes: usize,
     pub(crate) operations: OperationCounts,
-    events: Vec<Event>,
+    events: Events,
     omitted: Option<Box<OmittedDeletions>>,
     /// The id of the lease that this log entry revokes, or `NONE`. The lease still lists its keys until `finish`
     /// publishes the entry's changes.
@@ -114,7 +114,7 @@ impl<'a> WriteSession<'a> {
             changes: 0,
             deleted_key_bytes: 0,
             operations: OperationCounts::default(),
-            events: Vec::new(),
+            events: Events::new(),
             omitted: None,
             revoked: LeaseId::NONE,
         }
@@ -198,10 +198,6 @@ impl<'a> WriteSession<'a> {
         let replaced = overwritten.as_ref().filter(|old| old.stamp.create_revision != revision.main);
         let created = replaced.is_none();
         let previous = replaced.map_or(Previous::None, |old| self.previous_of(key, old));
-        if self.events.is_empty() {
-            // Most sessions make one change.
-            self.events.reserve_exact(1);
-        }
         self.events.push(Event { kind: EventKind::Put, revision, kv, created, previous });
         overwritten
     }

@@ -55,7 +55,7 @@ impl Member {
         let mut effects = Effects::default();
         let position = Position { index: reader.applied_index() + 1, term: Term(1) };
         self.writer.apply(position, request, ReplyTo::Nobody, &mut effects).unwrap().unwrap();
-        self.world.publisher.publish_pinned(effects.events.into(), &reader);
+        self.world.publisher.publish_pinned(effects.events, &reader);
         self.commit();
     }
 

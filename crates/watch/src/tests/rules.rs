@@ -312,7 +312,7 @@ fn progress_on_request_reaches_the_revision_of_an_earlier_read() {
         client.ask_progress();
         client.silent().await;
 
-        world.publisher.publish(vec![applied].into());
+        world.publisher.publish(vec![applied]);
         assert_eq!(revision_of(&client.next().await), 2);
         client.silent().await;
     });

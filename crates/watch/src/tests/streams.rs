@@ -537,7 +537,7 @@ fn creation_races_with_publishing() {
     let (store, publisher) = published.recv().unwrap();
     while !watching.is_finished() {
         let batch = store.lock().unwrap().apply(&[("a", Some("x"))]);
-        publisher.publish(Arc::from(vec![batch]));
+        publisher.publish(vec![batch]);
         std::thread::yield_now();
     }
     watching.join().unwrap();

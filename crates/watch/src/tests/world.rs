@@ -109,7 +109,7 @@ impl Store {
             let created = value.is_some() && before.is_none();
             events.push(Event { kind, revision: Revision::new(revision, sub), kv, created, previous });
         }
-        let batch = EventBatch { revision, events, omitted: None };
+        let batch = EventBatch { revision, events: events.into(), omitted: None };
         self.batches.push(batch.clone());
         batch
     }
@@ -272,19 +272,21 @@ impl World {
     pub(super) fn apply(&self, changes: &[Change<'_>]) -> i64 {
         let batch = self.store.lock().unwrap().apply(changes);
         let revision = batch.revision;
-        self.publisher.publish(Arc::from(vec![batch]));
+        self.publisher.publish(vec![batch]);
         revision
     }
 
     /// Like [`Self::apply`], but publishes no events for the deletions, as after a bulk deletion.
     pub(super) fn apply_in_bulk(&self, changes: &[Change<'_>]) {
         let mut batch = self.store.lock().unwrap().apply(changes);
-        let deleted: Vec<Event> = batch.events.extract_if(.., |event| event.kind == EventKind::Delete).collect();
+        let (deleted, kept): (Vec<Event>, _) =
+            batch.events.drain(..).partition(|event| event.kind == EventKind::Delete);
+        batch.events = kept.into();
         let keys = || deleted.iter().map(Event::key);
         batch.omitted = keys().min().zip(keys().max()).map(|(lowest, highest)| {
             Box::new(OmittedDeletions { count: deleted.len(), lowest_key: lowest.into(), highest_key: highest.into() })
         });
-        self.publisher.publish(Arc::from(vec![batch]));
+        self.publisher.publish(vec![batch]);
     }
 
     pub(super) fn put(&self, key: &str, value: &str) -> i64 {
