@@ -89,7 +89,6 @@ pub use framing::admit_answers;
 pub use futures_util::future::BoxFuture;
 pub use pool::Http2;
 pub(crate) use pool::Member;
-pub(crate) use tickets::Tickets;
 
 /// The metadata of a call: everything but its messages.
 #[derive(Clone)]

@@ -10,12 +10,15 @@ use futures_util::future::{Either, select};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::classify;
+use crate::backoff::Backoff;
 use crate::budget::Budget;
 use crate::error::{Error, Result};
-use crate::transport::{CallHead, Http2, Member, Tickets, Transport as _};
+use crate::transport::{CallHead, Http2, Member, Transport as _};
 
-/// The first pause before a late call looks again for another member. The pauses double.
+/// The pauses in which a late call looks again whether it may be repeated. The longest is what the call can lose after
+/// an election. Waking all late calls together instead would repeat them all whenever one wins a race under overload.
 const LATE_PAUSE_MIN: Duration = Duration::from_millis(15);
+const LATE_PAUSE_MAX: Duration = Duration::from_millis(60);
 
 /// How one attempt has ended.
 pub(super) trait Attempt {
@@ -105,52 +108,35 @@ impl Hedger<'_> {
         if rank(&second) > rank(&first) { second } else { first }
     }
 
-    /// Waits until a late call at `member` may be sent to another member, which it returns.
+    /// Waits until a late call at `member` may be sent to another member, which it returns. That draws on the retry
+    /// budget, unless another call has already shown that `member` is slower than the cluster.
     async fn until_allowed(self, member: &Member, head: &CallHead) -> Member {
-        // Without another member, a draw on the budget would be wasted.
-        self.until_other_member(member, head).await;
-        until_repetition_is_due(self.budget, member.tickets()).await;
-        self.until_other_member(member, head).await
-    }
-
-    async fn until_other_member(self, member: &Member, head: &CallHead) -> Member {
-        let mut pause = LATE_PAUSE_MIN;
-        loop {
-            if let Some(other) = self.pool.other_member(head, member) {
-                return other;
-            }
-            sleep(pause).await;
-            pause = pause.saturating_mul(2);
-        }
+        let may_repeat = || member.tickets().is_outrun() || self.budget.draw_out_of_turn().now_or_never().is_some();
+        until_some(|| self.pool.other_member(head, member).filter(|_| may_repeat())).await
     }
 }
 
-/// Draws on the retry budget, unless another call shows that the late call's member is slower than the cluster.
-async fn until_repetition_is_due(budget: &Budget, tickets: &Tickets) {
-    tokio::select! {
-        biased;
-        () = tickets.until_outrun() => {}
-        () = budget.draw_out_of_turn() => {}
+/// Calls `look` until it finds something.
+async fn until_some<T>(mut look: impl FnMut() -> Option<T>) -> T {
+    let mut backoff = Backoff::new(LATE_PAUSE_MIN, LATE_PAUSE_MAX);
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        sleep(backoff.pause()).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::future::join;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_late_call_that_waits_for_the_budget_moves_as_soon_as_its_member_is_outrun() {
-        let (budget, tickets) = (Budget::new(), Tickets::new());
-        (0..10).for_each(|_| budget.charge());
-        let (began, election) = (Instant::now(), Duration::from_millis(750));
-
-        let outrun = sleep(election).map(|()| tickets.set_outrun(true));
-        join(until_repetition_is_due(&budget, &tickets), outrun).await;
-        assert_eq!(began.elapsed(), election);
-
-        until_repetition_is_due(&budget, &tickets).await;
-        assert_eq!(began.elapsed(), election, "later calls do not wait");
+    async fn a_call_that_was_late_for_a_whole_election_moves_soon_after_it() {
+        for election in (100..3_000).step_by(50).map(Duration::from_millis) {
+            let elected = Instant::now() + election;
+            let delay = until_some(|| Instant::now().checked_duration_since(elected)).await;
+            assert!(delay < Duration::from_millis(100), "{delay:?} after an election of {election:?}");
+        }
     }
 }
