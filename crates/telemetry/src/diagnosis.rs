@@ -149,15 +149,15 @@ fn list_lengths(report: &MemberReport) -> [usize; 19] {
     ]
 }
 
-/// The [`SLOW_REQUESTS_MAX`] requests that a diagnosis considers, slowest first. The methods take turns, so that the
-/// slow puts of one incident do not displace the huge ranges of the next.
+/// The [`SLOW_REQUESTS_MAX`] requests that a diagnosis considers, slowest first. The methods take turns, and so
+/// do their huge and other requests. So the slow writes of one incident do not displace the huge requests of the next.
 pub fn considered_requests<'a>(requests: impl IntoIterator<Item = &'a SlowRequest>) -> Vec<SlowRequest> {
     let mut requests = Vec::from_iter(requests);
     requests.sort_by_key(|request| Reverse(request.microseconds));
 
-    let mut taken: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut taken: BTreeMap<(&str, bool), usize> = BTreeMap::new();
     let with_turn = |request: &'a SlowRequest| {
-        let turn = taken.entry(&request.method).or_default();
+        let turn = taken.entry((&request.method, load::is_huge(request))).or_default();
         *turn += 1;
         (*turn, request)
     };

@@ -58,6 +58,11 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     found
 }
 
+/// Whether a request is evidence of huge ranges or of a huge delete.
+pub fn is_huge(request: &SlowRequest) -> bool {
+    request.sent_bytes >= HUGE_REPLY_BYTES || request.keys >= HUGE_DELETE_KEYS
+}
+
 fn is_one_of(path: &str, methods: &[GrpcMethod]) -> bool {
     methods.iter().any(|method| method.path() == path)
 }
@@ -77,14 +82,17 @@ fn huge_ranges(cluster: &Cluster) -> Option<Finding> {
     reading.retain(|method| is_one_of(&method.name, READING));
     let read = client.sent_bytes.min(reading.iter().map(|method| method.sent_bytes).sum());
 
-    // Small calls lower the mean reply of a client, a method or a prefix, but seldom of all three.
+    // Small calls lower the client's mean reply, but seldom that of the method and of the prefix too. These two do not
+    // count if the bytes are those of a single key, which cannot be read in pages.
     let prefix = cluster.usage(|member| &member.prefixes).into_iter().max_by_key(|prefix| prefix.sent_bytes);
-    let is_huge_on_average = |bytes: u64, calls: u64| is_much(bytes) && bytes / calls.max(1) >= HUGE_REPLY_BYTES;
-    let has_huge_mean = is_huge_on_average(read, client.calls)
-        || reading.iter().chain(&prefix).any(|usage| is_huge_on_average(usage.sent_bytes, usage.calls));
+    let is_single_key = cluster.usage(|member| &member.keys).iter().any(|key| is_much(key.sent_bytes));
+    let parts = reading.iter().chain(&prefix).filter(|_| !is_single_key).map(|part| (part.sent_bytes, part.calls));
+    let has_huge_mean = |&(bytes, calls): &(u64, u64)| is_much(bytes) && bytes / calls.max(1) >= HUGE_REPLY_BYTES;
+    let huge_calls = parts.chain([(read, client.calls)]).filter(has_huge_mean).map(|(_, calls)| calls).min();
+
     let is_huge = |one: &&SlowRequest| one.method == GrpcMethod::Range.path() && one.sent_bytes >= HUGE_REPLY_BYTES;
     let example = cluster.slow_requests.iter().filter(is_huge).find(|request| ip_of(&request.client) == client.name);
-    if !is_much(read) || !(has_huge_mean || example.is_some()) {
+    if !is_much(read) || (huge_calls.is_none() && example.is_none()) {
         return None;
     }
 
@@ -97,7 +105,7 @@ fn huge_ranges(cluster: &Cluster) -> Option<Finding> {
         "Huge ranges: {} read {} in {} requests of the last minute{keys}.",
         who(&user, &client.name),
         size(read),
-        count(client.calls)
+        count(huge_calls.unwrap_or(client.calls))
     );
     let severity = warning_if(read >= RANGES_WARNING_BYTES);
     let finding = Finding::new(severity, Cause::HugeRanges, Subject::Cluster, summary).with_cost(client.microseconds);

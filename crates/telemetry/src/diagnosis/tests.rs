@@ -406,8 +406,9 @@ fn huge_ranges() {
 }
 
 #[test]
-fn the_slow_puts_of_an_earlier_incident_hide_no_huge_request() {
-    let mut requests = vec![slow("Put", 7_000_000); 2 * SLOW_REQUESTS_MAX as usize];
+fn the_slow_requests_of_an_earlier_incident_hide_no_huge_request() {
+    let flood = |method| vec![slow(method, 7_000_000); 2 * SLOW_REQUESTS_MAX as usize];
+    let mut requests = ["Put", "Txn", "Range"].map(flood).concat();
     requests.push(SlowRequest { sent_bytes: 2_000_000, ..slow("Range", 20_000) });
     check_with(&requests, "huge-ranges", &["read 100 MB", "for example"], |members| {
         members[0].clients.push(usage("10.0.0.9", 1_000, 100_000_000, 1_000_000));
@@ -415,23 +416,26 @@ fn the_slow_puts_of_an_earlier_incident_hide_no_huge_request() {
         members[0].intervals[0].sent_bytes = 100_000_000;
     });
 
-    requests.push(SlowRequest { keys: 2_000_000, ..slow("DeleteRange", 6_000_000) });
+    requests.push(SlowRequest { keys: 2_000_000, ..slow("Txn", 6_000_000) });
     check_with(&requests, "huge-delete", &["deleted 2,000,000 keys"], |_| {});
 }
 
 #[test]
 fn the_small_calls_of_a_client_hide_no_huge_range_that_is_fast() {
-    let ranges = |calls: u64, prefix_calls: u64| {
+    let ranges = |calls: u64, prefix_calls: u64, single_key_bytes: u64| {
         let mut members = healthy();
         members[0].clients.push(usage("10.0.0.9", 5_000, 100_000_000, 1_000_000));
         members[0].methods = vec![usage("/etcdserverpb.KV/Range", calls, 100_000_000, 1_000_000)];
         members[0].prefixes.push(usage("/logs/", prefix_calls, 100_000_000, 1_000_000));
+        members[0].keys.push(usage("/logs/blob", 50, single_key_bytes, 1_000));
         members[0].intervals[0].sent_bytes = 100_000_000;
         findings(&members, &[])
     };
-    expect(&ranges(50, 5_000), "huge-ranges", &["10.0.0.9 read 100 MB", r#"mostly under "/logs/""#]);
-    expect(&ranges(5_000, 50), "huge-ranges", &["10.0.0.9 read 100 MB", r#"mostly under "/logs/""#]);
-    assert_eq!(ranges(5_000, 5_000), []);
+    let words = ["10.0.0.9 read 100 MB in 50 requests", r#"mostly under "/logs/""#];
+    expect(&ranges(50, 5_000, 0), "huge-ranges", &words);
+    expect(&ranges(5_000, 50, 0), "huge-ranges", &words);
+    assert_eq!(ranges(5_000, 5_000, 0), []);
+    assert_eq!(ranges(50, 50, 100_000_000), [], "a single key cannot be read in pages");
 }
 
 #[test]
