@@ -62,7 +62,7 @@ pub fn check_continuity(config: &Config) -> Option<Misconfiguration> {
     let problem = "the continuous backup has ended: these data were restored from an archive or written to one, but \
                    --archive is not set";
     let remedy = "set --archive (KVORUM_ARCHIVE) on all members. If the cluster needs no archive, run `kvorumutl \
-                  discard archived --data-dir DIR` where each member runs";
+                  discard archived --data-dir DIR` where each member runs, and restart it";
     tracing::warn!(for_why = false, hint = remedy, "{problem}");
     Some(Misconfiguration { problem: problem.to_owned(), remedy: remedy.to_owned() })
 }
