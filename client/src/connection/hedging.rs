@@ -15,8 +15,8 @@ use crate::budget::Budget;
 use crate::error::{Error, Result};
 use crate::transport::{CallHead, Http2, Member, Transport as _};
 
-/// The pauses in which a late call looks again whether it may be repeated. The longest is what the call can lose after
-/// an election. Waking all late calls together instead would repeat them all whenever one wins a race under overload.
+/// A late call checks with this backoff whether it may be repeated. The maximum bounds its delay after an election.
+/// Late calls poll because waking them together would repeat them all at once in an overloaded cluster.
 const LATE_PAUSE_MIN: Duration = Duration::from_millis(15);
 const LATE_PAUSE_MAX: Duration = Duration::from_millis(60);
 

@@ -149,8 +149,8 @@ fn list_lengths(report: &MemberReport) -> [usize; 19] {
     ]
 }
 
-/// The [`SLOW_REQUESTS_MAX`] requests that a diagnosis considers, slowest first. The methods take turns, and so
-/// do their huge and other requests. So the slow writes of one incident do not displace the huge requests of the next.
+/// The [`SLOW_REQUESTS_MAX`] requests that a diagnosis considers, slowest first. Each method gets an equal share
+/// of them, and another for its huge requests. So many slow writes cannot displace one huge range or delete.
 pub fn considered_requests<'a>(requests: impl IntoIterator<Item = &'a SlowRequest>) -> Vec<SlowRequest> {
     let mut requests = Vec::from_iter(requests);
     requests.sort_by_key(|request| Reverse(request.microseconds));

@@ -33,7 +33,7 @@ const SEPARATORS: [(&str, Condition); 4] = [
     ("\n", Condition::Always),
 ];
 
-/// Words that begin a control structure, or change the shell's own state.
+/// The shell keywords and builtins that the image's shell refuses, because it cannot run them as programs.
 const UNSUPPORTED_COMMANDS: &[&str] =
     &["!", ".", "[", "[[", "case", "cd", "eval", "for", "if", "source", "test", "trap", "unset", "until", "while", "{"];
 

@@ -82,16 +82,16 @@ fn huge_ranges(cluster: &Cluster) -> Option<Finding> {
     reading.retain(|method| is_one_of(&method.name, READING));
     let read = client.sent_bytes.min(reading.iter().map(|method| method.sent_bytes).sum());
 
-    // Small calls lower the client's mean reply, but seldom that of the method and of the prefix too. These two do not
-    // count if the bytes are those of a single key, which cannot be read in pages.
+    // Small calls lower the client's mean reply, so the means of the methods and of the largest prefix count too. They
+    // do not count if most bytes are those of a single key, which cannot be read in pages.
     let prefix = cluster.usage(|member| &member.prefixes).into_iter().max_by_key(|prefix| prefix.sent_bytes);
     let is_single_key = cluster.usage(|member| &member.keys).iter().any(|key| is_much(key.sent_bytes));
     let parts = reading.iter().chain(&prefix).filter(|_| !is_single_key).map(|part| (part.sent_bytes, part.calls));
     let has_huge_mean = |&(bytes, calls): &(u64, u64)| is_much(bytes) && bytes / calls.max(1) >= HUGE_REPLY_BYTES;
     let huge_calls = parts.chain([(read, client.calls)]).filter(has_huge_mean).map(|(_, calls)| calls).min();
 
-    let is_huge = |one: &&SlowRequest| one.method == GrpcMethod::Range.path() && one.sent_bytes >= HUGE_REPLY_BYTES;
-    let example = cluster.slow_requests.iter().filter(is_huge).find(|request| ip_of(&request.client) == client.name);
+    let is_example = |one: &&SlowRequest| one.method == GrpcMethod::Range.path() && one.sent_bytes >= HUGE_REPLY_BYTES;
+    let example = cluster.slow_requests.iter().filter(is_example).find(|request| ip_of(&request.client) == client.name);
     if !is_much(read) || (huge_calls.is_none() && example.is_none()) {
         return None;
     }
@@ -114,10 +114,11 @@ fn huge_ranges(cluster: &Cluster) -> Option<Finding> {
 
 fn huge_delete(cluster: &Cluster) -> Option<Finding> {
     const DELETING: &[GrpcMethod] = &[GrpcMethod::DeleteRange, GrpcMethod::Txn];
-    let is_huge = |request: &&SlowRequest| is_one_of(&request.method, DELETING) && request.keys >= HUGE_DELETE_KEYS;
-    let delete = cluster.slow_requests.iter().filter(is_huge).max_by_key(|request| request.keys)?;
+    let is_huge_delete =
+        |request: &&SlowRequest| is_one_of(&request.method, DELETING) && request.keys >= HUGE_DELETE_KEYS;
+    let delete = cluster.slow_requests.iter().filter(is_huge_delete).max_by_key(|request| request.keys)?;
     let age = |one: &SlowRequest| Some(cluster.member(MemberId(one.member_id))?.age_of(one.ended_milliseconds));
-    let age = cluster.slow_requests.iter().filter(is_huge).filter_map(age).min().unwrap_or_default();
+    let age = cluster.slow_requests.iter().filter(is_huge_delete).filter_map(age).min().unwrap_or_default();
     let cost = cluster.stage_time(&[Stage::Turn, Stage::Apply]).max(delete.microseconds);
     let summary = format!(
         "Huge delete: {} deleted {} keys in one request ({}), which took {}. Other writes wait meanwhile.",
