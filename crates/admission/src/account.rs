@@ -44,7 +44,7 @@ pub struct Account {
     unread_event_bytes: Cell<usize>,
     /// The requests that are not read because they wait for a grant.
     paused_streams: Cell<u32>,
-    /// The large requests that have their grant, and are being read.
+    /// The requests that are being read, and that a narrow window would delay.
     arriving_requests: Cell<u32>,
     progress: Progress,
     /// Wakes the connection's task, which waits in [`Self::until_closed`].
@@ -76,7 +76,7 @@ impl Account {
         self.connection.borrow().wake_by_ref();
     }
 
-    /// Records that a request with a grant has begun or ceased to arrive, and wakes the connection's task.
+    /// Records that a request which needs a wide window has begun or ceased to arrive, and wakes the connection's task.
     pub fn record_arrival(&self, is_arriving: bool) {
         self.arriving_requests.update(|count| if is_arriving { count + 1 } else { count - 1 });
         self.connection.borrow().wake_by_ref();

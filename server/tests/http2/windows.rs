@@ -1,6 +1,6 @@
 //! The flow-control windows for the requests of a member with little memory.
 
-use kvorum_api::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
+use kvorum_api::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
 use kvorum_api::framing::frame_of;
 use kvorum_testkit::client::put;
 use kvorum_testkit::process::Member;
@@ -27,15 +27,23 @@ impl Sender {
         Self { client, stream: 0, updated_bytes: 0 }
     }
 
-    /// Sends a request in two flights, whatever its size, and returns when the windows are narrow again.
+    /// Sends requests in two flights, whatever their size, and returns when the windows are narrow again.
     fn send_large(&mut self, stream: u32, method: &str, message: &[u8]) {
         (self.stream, self.updated_bytes) = (stream, 0);
         self.client.send_bytes(&open(stream, method));
         let (first, rest) = message.split_at(NARROW_BYTES);
-        first.chunks(FRAME_BYTES).for_each(|data| self.client.send(DATA, 0, stream, data));
+        self.send(first);
         assert!(self.until_new_window() >= message.len());
-        rest.chunks(FRAME_BYTES).for_each(|data| self.client.send(DATA, 0, stream, data));
+        self.send(rest);
         assert_eq!(self.until_new_window(), NARROW_BYTES);
+    }
+
+    fn accept_responses(&mut self, bytes: u32) {
+        self.client.send(SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &bytes.to_be_bytes()].concat());
+    }
+
+    fn send(&mut self, bytes: &[u8]) {
+        bytes.chunks(FRAME_BYTES).for_each(|data| self.client.send(DATA, 0, self.stream, data));
     }
 
     fn until_new_window(&mut self) -> usize {
@@ -66,6 +74,15 @@ fn small_member() -> Member {
     Member::start(&tools::kvorum(), &["--memory-limit-bytes=268435456"]).expect("the member starts")
 }
 
+fn creation(key_bytes: usize) -> Vec<u8> {
+    let create = WatchCreateRequest { key: vec![7; key_bytes].into(), ..Default::default() };
+    frame_of(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).into()
+}
+
+fn renewal() -> Vec<u8> {
+    frame_of(&LeaseKeepAliveRequest { id: i64::MAX }).into()
+}
+
 #[test]
 fn the_rest_of_a_large_request_takes_one_round_trip() {
     let member = small_member();
@@ -84,12 +101,21 @@ fn the_rest_of_a_large_request_takes_one_round_trip() {
 fn a_stream_gets_its_window_back_after_a_large_message() {
     let member = small_member();
     let mut sender = Sender::connect(&member);
-    let create = WatchCreateRequest { key: vec![7; 500_000].into(), ..Default::default() };
-    let message = frame_of(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    let message = creation(500_000);
     sender.send_large(1, "Watch/Watch", &message);
 
     while NARROW_BYTES + sender.updated_bytes <= message.len() {
         sender.next();
+    }
+}
+
+#[test]
+fn the_rest_of_a_burst_of_small_requests_takes_one_round_trip() {
+    let member = small_member();
+    for (method, message) in [("Watch/Watch", creation(2_000)), ("Lease/LeaseKeepAlive", renewal())] {
+        let mut sender = Sender::connect(&member);
+        sender.accept_responses(1 << 30);
+        sender.send_large(1, method, &message.repeat(1_000_000 / message.len()));
     }
 }
 
@@ -104,7 +130,7 @@ fn few_connections_are_wide_if_none_confirms_that_it_is_narrow_again() {
     for sender in &mut senders {
         sender.client.send_bytes(&open(1, "KV/Put"));
         let (first, rest) = message.split_at(NARROW_BYTES);
-        first.chunks(FRAME_BYTES).for_each(|data| sender.client.send(DATA, 0, 1, data));
+        sender.send(first);
 
         let (mut rest, mut is_wide) = (Some(rest), false);
         loop {
@@ -115,7 +141,8 @@ fn few_connections_are_wide_if_none_confirms_that_it_is_narrow_again() {
             } else if frame.kind == HEADERS && frame.flags & END_STREAM != 0 {
                 break;
             }
-            if let Some(rest) = rest.take_if(|_| sender.updated_bytes > 0) {
+            // A wide window needs no update.
+            if let Some(rest) = rest.take_if(|_| is_wide || sender.updated_bytes > 0) {
                 sender.client.send(DATA, END_STREAM, 1, rest);
             }
         }
@@ -123,4 +150,39 @@ fn few_connections_are_wide_if_none_confirms_that_it_is_narrow_again() {
     }
     // An empty budget has room for 13. The connections themselves take some of it.
     assert_eq!(wide, 12);
+}
+
+/// The member stops reading from a client that takes no responses. No budget counts what that client has sent.
+#[test]
+fn few_connections_get_wide_while_their_requests_stay_unread() {
+    let member = small_member();
+    let renewals = renewal().repeat(100_000);
+    let (first, rest) = renewals.split_at(NARROW_BYTES);
+    let mut senders: Vec<Sender> = (0..20).map(|_| Sender { stream: 1, ..Sender::connect(&member) }).collect();
+
+    let mut wide = 0;
+    for sender in &mut senders {
+        sender.accept_responses(500_000);
+        sender.client.send_bytes(&open(1, "Lease/LeaseKeepAlive"));
+        sender.send(first);
+
+        // All responses are as long as the first. The member has chosen the window before it sends the last one.
+        let (mut responses, mut is_wide) = (Vec::new(), false);
+        while responses.is_empty() || responses.len() / (5 + number(&responses[1..5])) < first.len() / renewal().len() {
+            let frame = sender.next();
+            is_wide |= (frame.kind, frame.flags) == (SETTINGS, 0);
+            responses.extend(frame.payload.iter().filter(|_| frame.kind == DATA));
+        }
+
+        if is_wide {
+            sender.client.send(SETTINGS, ACK, 0, &[]);
+            let (of_cut_message, further) = rest.split_at(renewal().len());
+            sender.send(of_cut_message);
+            while !matches!(sender.next(), Frame { kind: SETTINGS, flags: 0, .. }) {}
+            sender.send(further);
+            sender.client.send(SETTINGS, ACK, 0, &[]);
+            wide += 1;
+        }
+    }
+    assert!((1..=12).contains(&wide), "{wide}");
 }

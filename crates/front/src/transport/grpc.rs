@@ -24,7 +24,7 @@ use kvorum_telemetry::metrics::{GrpcCode, Metrics};
 use kvorum_telemetry::traces::StreamTrace;
 
 use super::call_record::CallRecord;
-use super::incomplete_message::IncompleteMessage;
+use super::incomplete_message::{Burst, IncompleteMessage};
 use super::inflate_turns::{InflateTurns, Turn};
 use super::payload::Payload;
 use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
@@ -387,7 +387,8 @@ impl MessageReader {
     /// A request that has arrived only in part counts as memory of its connection, in `account`.
     pub fn new(body: Body, frames: MessageFrames, account: &Rc<Account>, inflating: &InflateTurns) -> Self {
         let incomplete = IncompleteMessage::new(account);
-        let body = FramedBody { body, frames, ended: false, incomplete, inflating: inflating.clone(), turn: None };
+        let (burst, inflating) = (Burst::default(), inflating.clone());
+        let body = FramedBody { body, frames, ended: false, incomplete, burst, inflating, turn: None };
         Self { source: MessageSource::Connection(body), counted: None }
     }
 
@@ -449,6 +450,7 @@ struct FramedBody {
     frames: MessageFrames,
     ended: bool,
     incomplete: IncompleteMessage,
+    burst: Burst,
     inflating: InflateTurns,
     /// Set while a compressed message waits.
     turn: Option<Turn>,
@@ -456,20 +458,23 @@ struct FramedBody {
 
 impl FramedBody {
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        let polled = self.poll_whole(context);
-        if polled.is_ready() {
-            self.incomplete.clear();
-            return polled;
-        }
-        let checked = self.incomplete.check(self.frames.waiting_bytes(), context);
-        checked.map_or_else(
-            |status| {
-                self.frames.clear();
-                self.incomplete.clear();
-                Poll::Ready(Some(Err(status)))
+        let message = match self.poll_whole(context) {
+            Poll::Ready(message) => message,
+            Poll::Pending => match self.incomplete.check(self.frames.waiting_bytes(), context) {
+                Ok(()) => {
+                    self.burst.record_wait(&self.incomplete);
+                    return Poll::Pending;
+                }
+                Err(status) => {
+                    self.frames.clear();
+                    Some(Err(status))
+                }
             },
-            |()| Poll::Pending,
-        )
+        };
+
+        self.incomplete.clear();
+        self.burst.record_message(message.iter().flatten().map(|message| HEAD_BYTES + message.len()).sum());
+        Poll::Ready(message)
     }
 
     fn poll_whole(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {

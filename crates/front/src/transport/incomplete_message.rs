@@ -29,7 +29,7 @@ enum State {
     Granted { _arrival: Arrival },
 }
 
-/// A message that has its grant, and is being read.
+/// A message that needs no further grant, and is being read. Its connection may have wide windows meanwhile.
 struct Arrival(Rc<Account>);
 
 impl Arrival {
@@ -61,6 +61,32 @@ impl Pause {
 impl Drop for Pause {
     fn drop(&mut self) {
         self.window.account().record_pause(false);
+    }
+}
+
+/// Treats the small messages of a stream like one large message, once they have filled its window together. A distant
+/// client could otherwise send only one narrow window in each round trip.
+#[derive(Default)]
+pub struct Burst {
+    /// The size of the stream's messages since the last [`Arrival`] began.
+    bytes: usize,
+    arrival: Option<Arrival>,
+}
+
+impl Burst {
+    #[inline]
+    pub fn record_message(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.arrival = None;
+    }
+
+    /// Call this before waiting for more of `message`. A client whose window is full stops in the middle of a message,
+    /// and a client that has nothing more to send stops after one.
+    pub fn record_wait(&mut self, message: &IncompleteMessage) {
+        let account = message.held.account();
+        if message.received_bytes > 0 && self.bytes >= account.stream_window as usize / 2 {
+            *self = Self { bytes: 0, arrival: Some(Arrival::begin(account)) };
+        }
     }
 }
 

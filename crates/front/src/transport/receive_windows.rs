@@ -2,7 +2,7 @@
 //!
 //! A stream's window is narrow, so that a burst of large requests stays in its clients until memory is granted. But a
 //! put of 1.4 MB needs 22 round trips through a window of 64 KiB. So while a granted request arrives, the window is
-//! wide, and the rest of the request takes one round trip.
+//! wide, and the rest of the request takes one round trip. The same holds for a burst of small messages on one stream.
 //!
 //! h2 can only change the windows of all streams together. The connection's window then bounds what its other streams
 //! send unasked, and the budget limits how many connections are wide.
@@ -20,7 +20,7 @@ const PAUSED_BYTES_MAX: u32 = 1 << 30;
 
 pub struct ReceiveWindows {
     width: Width,
-    /// Kept until the requests that the client has sent through wide windows no longer wait for their grants.
+    /// Kept until the member has read what the client has sent through wide windows.
     permit: Option<WideWindow>,
     /// The SETTINGS frames that the member has sent, including that of the handshake.
     sent_settings: u64,
@@ -81,7 +81,7 @@ impl ReceiveWindows {
             has_changed = true;
         }
         if self.width == Width::Narrow && paused_bytes == 0 {
-            self.permit = None;
+            self.permit.take_if(|_| bodies.most_unread_bytes() <= account.stream_window as usize);
         }
 
         // Requests that wait for memory must not take the window of those that have it. With wide windows, they would
