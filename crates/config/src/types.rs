@@ -209,7 +209,7 @@ pub struct RequestsConfig {
     pub console: bool,
     /// Any client may request profiles of this process.
     pub enable_pprof: bool,
-    /// 0: one thread per core.
+    /// 0: one thread per core. A small memory limit lowers either number.
     pub connection_threads: usize,
     /// Origins whose web pages may read the HTTP pages; empty or `*`: all.
     pub cors: Vec<String>,

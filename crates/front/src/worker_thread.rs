@@ -36,9 +36,10 @@ pub fn start_all(
     core: &Arc<Core>,
     resources: &Arc<Resources>,
     listeners: Listeners,
-    workers: usize,
     options: &WorkerOptions,
 ) -> io::Result<Vec<JoinHandle<()>>> {
+    let workers = core.connection_threads();
+
     // Bounded by the process's file descriptors: each message is an open connection.
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
     let mut acceptor = Some((listeners, senders));

@@ -369,6 +369,11 @@ impl Core {
         &self.mailboxes[worker]
     }
 
+    /// The number of connection threads. It stays the same if the memory limit or the number of cores changes.
+    pub fn connection_threads(&self) -> usize {
+        self.mailboxes.len()
+    }
+
     /// Locks raft, for a moment only. Never hold this across a disk call, an await, or access to the store.
     pub fn raft(&self) -> RankedGuard<'_, Raft<Waiter>> {
         self.locks.raft.lock()

@@ -70,7 +70,7 @@ impl PendingClientPort {
 }
 
 /// The settings of the connection threads. `connections_max` is the clients' share of the process's file descriptors.
-pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions {
+pub fn worker_options(config: &Config, core: &Core, connections_max: usize) -> WorkerOptions {
     let request_bytes = usize::try_from(config.requests.max_request_bytes).unwrap_or(usize::MAX);
     let message_bytes = config.requests.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
     WorkerOptions {
@@ -100,21 +100,22 @@ pub fn worker_options(config: &Config, connections_max: usize) -> WorkerOptions 
             .requests
             .connection_limits
             .client_connections
-            .unwrap_or_else(|| descriptors::clients_beside(worker_count(config), connections_max)),
+            .unwrap_or_else(|| descriptors::clients_beside(core.connection_threads(), connections_max)),
     }
 }
 
-/// The number of connection threads: `--connection-threads`, or by default one for each core, as far as
-/// memory and file descriptors allow.
+/// The number of connection threads: `--connection-threads`, or by default one for each core as far as file descriptors
+/// allow. Neither may exceed what fits into the memory, because no budget counts what a thread keeps for itself.
 ///
 /// On two cores that also ran the load generator, two threads had up to 1.6 times the throughput of one, for the same
 /// CPU time per request.
 pub fn worker_count(config: &Config) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    match config.requests.connection_threads {
-        0 => descriptors::default_threads(cores.min(config.store.memory_plan().threads_max())),
+    let wanted = match config.requests.connection_threads {
+        0 => descriptors::default_threads(cores),
         count => count,
-    }
+    };
+    wanted.min(config.store.memory_plan().threads_max())
 }
 
 /// Says so if `--connection-threads` asks for more threads than the memory plan allows for.
@@ -122,8 +123,8 @@ pub fn excess_threads(config: &Config) -> Option<String> {
     let (threads, fitting) = (config.requests.connection_threads, config.store.memory_plan().threads_max());
     (threads > fitting).then(|| {
         format!(
-            "--connection-threads is {threads}, but the memory limit allows for {fitting}, so a flood of calls can \
-             cause an OOM kill: remove the flag, or allow more memory"
+            "--connection-threads is {threads}, but the memory limit allows for {fitting}, so the member starts only \
+             {fitting}: remove the flag, or allow more memory"
         )
     })
 }

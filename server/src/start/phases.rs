@@ -39,7 +39,7 @@ use kvorum_telemetry::outlook::certificates::SecurePorts;
 
 use crate::archive_settings;
 use crate::descriptor_shares::{self, ConnectionShares};
-use crate::start::client_port::{PendingClientPort, worker_count, worker_options};
+use crate::start::client_port::{PendingClientPort, worker_options};
 use crate::start::inquiry::Network;
 use crate::start::ports::{PortUrls, Ports};
 use crate::start::progress::StartProgress;
@@ -146,7 +146,7 @@ impl<'a> Listening<'a> {
         warn_if_unreachable(config);
         descriptor_shares::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
         if let Some(reason) = super::client_port::excess_threads(config) {
-            tracing::warn!(for_why = false, reason, "the connection threads may not fit into memory");
+            tracing::warn!(for_why = false, reason, "not all connection threads fit into memory");
         }
         let allowed = decision::decide(config, &self.network(), &self.progress.tasks)?;
         let permit = allowed.permit.clone();
@@ -216,7 +216,7 @@ impl<'a> Recovered<'a> {
 
         // If a later step fails, dropping `running` stops the threads that were started until then.
         let mut running = Running::new(core, resources, &bridge, urls.clone());
-        let workers = worker_options(config, checked.shares.clients);
+        let workers = worker_options(config, core, checked.shares.clients);
         let observed = (&*core, &opened.backend, &bridge);
         running.start_outlook(outlook::observer(config, observed, secure.clone(), &workers, opened.is_restart))?;
 
@@ -273,7 +273,7 @@ impl Connected<'_> {
         if progress.wait_reason.is_repair() {
             core.lifecycle.outages.begin(Outage::Starting, ClientTreatment::LookDead);
         }
-        running.start_workers(&workers, worker_count(config), startup_listener.close())?;
+        running.start_workers(&workers, startup_listener.close())?;
         let files = MemberFiles::real(config.member_paths());
         if let Permit::Recover(request) = permit {
             request.reply(&files, Census::default()).map_err(StartError::of)?;

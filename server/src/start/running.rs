@@ -155,13 +155,8 @@ impl Running {
 
     /// Starts the connection threads. They serve the metrics ports at once, and the client ports once the start is
     /// complete.
-    pub(super) fn start_workers(
-        &mut self,
-        options: &WorkerOptions,
-        count: usize,
-        listeners: Listeners,
-    ) -> Result<(), StartError> {
-        let workers = worker_thread::start_all(&self.core, &self.resources, listeners, count, options)
+    pub(super) fn start_workers(&mut self, options: &WorkerOptions, listeners: Listeners) -> Result<(), StartError> {
+        let workers = worker_thread::start_all(&self.core, &self.resources, listeners, options)
             .map_err(|error| StartError::new("cannot start the connection threads", error))?;
         self.threads.extend(workers);
 

@@ -165,3 +165,19 @@ fn the_check_warns_of_more_connection_threads_than_fit() {
     };
     assert_eq!([4, 5].map(warns), [false, true]);
 }
+
+/// With 128 threads, floods of calls got members with 256 or 512 MiB killed.
+#[test]
+fn a_member_starts_no_more_connection_threads_than_fit() {
+    for (given, started) in [(3, 3), (128, 4)] {
+        let flags = ["--memory-limit-bytes=536870912", &format!("--connection-threads={given}")];
+        let member = Member::start(&tools::kvorum(), &flags).expect("the member starts");
+        let threads = || {
+            let all = std::fs::read_dir(format!("/proc/{}/task", member.process_id())).expect("the member runs");
+            let names = all.flatten().filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
+            names.filter(|name| name.starts_with("connections-")).count()
+        };
+        run(wait::until_value("the threads have their names", threads, |count| *count >= started));
+        assert_eq!(threads(), started);
+    }
+}

@@ -27,7 +27,7 @@ const BACKLOG: u32 = 4096;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Conditions {
-    /// `--connection-threads`, where 0 is the default. The larger numbers are more than the member's memory allows for.
+    /// `--connection-threads`, where 0 is the default. A member starts no more than its memory allows for.
     threads: usize,
     round_trip: Duration,
     has_tls: bool,
