@@ -19,7 +19,7 @@
 //!
 //! | thread | task | may wait for |
 //! |---|---|---|
-//! | `connections-N` | one for each core: connections, calls, watches | raft's lock |
+//! | `connections-N` | up to one for each core: connections, calls, watches | raft's lock |
 //! | reader pool of each | reads values that are not in memory from the backend | LMDB reads |
 //! | `raft` | raft's clock, deadlines, lease expiry; notes when the process was paused | raft's lock |
 //! | `log` | writes the log; applies fast entries | the disk |

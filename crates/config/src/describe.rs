@@ -170,16 +170,16 @@ impl Config {
     }
 
     fn program_fields(&self) -> Fields {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from) as u64;
-        let threads = super::nonzero_or(self.requests.connection_threads as u64, cores);
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads = self.effective_connection_threads(cores);
         vec![
             ("etcd-version", Value::text(kvorum_api::ETCD_VERSION)),
             ("kvorum-version", Value::text(kvorum_base::KVORUM_VERSION)),
             ("git-sha", Value::text(help::git_revision())),
             ("go-os", Value::text(std::env::consts::OS)),
             ("go-arch", Value::text(help::go_architecture(std::env::consts::ARCH))),
-            ("max-cpu-set", Value::Unsigned(threads)),
-            ("max-cpu-available", Value::Unsigned(cores)),
+            ("max-cpu-set", Value::Unsigned(threads as u64)),
+            ("max-cpu-available", Value::Unsigned(cores as u64)),
             ("name", Value::text(&self.name)),
             ("data-dir", path(&self.files.data_dir)),
             ("wal-dir", optional_path(self.files.wal_dir.as_ref())),

@@ -361,8 +361,8 @@ flags! {
         AUDIT_LOG_FAILURE: OneOf(&["continue", "refuse-writes"]) = "audit-log-failure", default "continue";
         /// When the audit file is full, and which old ones to keep, as in --log-rotation-config-json.
         AUDIT_LOG_ROTATION_CONFIG_JSON: Text = "audit-log-rotation-config-json", default DEFAULT_ROTATION;
-        /// Number of threads that serve client connections (0: one per core). A member starts at most one per 128 MiB
-        /// of its memory limit, or two if that is more.
+        /// Number of threads that serve client connections (0: one per core). The maximum is one per 128 MiB of the
+        /// memory limit, but never less than two.
         CONNECTION_THREADS: Unsigned = "connection-threads", default "0";
     }
 

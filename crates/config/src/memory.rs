@@ -2,6 +2,7 @@
 //! machine's memory, the limits of the process's cgroup and its ancestors (v1 and v2), the process's resource limits,
 //! and `--memory-limit-bytes`. A source that is missing or unreadable is ignored.
 
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 
 use kvorum_admission::{BufferCaps, MemoryPlan};
@@ -53,6 +54,14 @@ impl Config {
     pub fn effective_wal_segment_bytes(&self) -> u64 {
         let fitting = is_in_memory(&self.effective_wal_dir()).then(|| self.store.memory_plan().write_stage() as u64);
         self.files.wal_segment_bytes.min(fitting.unwrap_or(u64::MAX))
+    }
+
+    /// `--connection-threads`, or `default` if that is 0. Neither may exceed what fits into the memory, because no budget
+    /// counts what a thread keeps for itself.
+    #[doc(hidden)]
+    pub fn effective_connection_threads(&self, default: usize) -> usize {
+        let wanted = NonZero::new(self.requests.connection_threads).map_or(default, NonZero::get);
+        wanted.min(self.store.memory_plan().threads_max())
     }
 
     /// Bytes of the log after which a snapshot is due. A start reads that part of the log into memory.

@@ -104,18 +104,13 @@ pub fn worker_options(config: &Config, core: &Core, connections_max: usize) -> W
     }
 }
 
-/// The number of connection threads: `--connection-threads`, or by default one for each core as far as file descriptors
-/// allow. Neither may exceed what fits into the memory, because no budget counts what a thread keeps for itself.
+/// The number of connection threads. The default is one for each core, as far as memory and file descriptors allow.
 ///
 /// On two cores that also ran the load generator, two threads had up to 1.6 times the throughput of one, for the same
 /// CPU time per request.
 pub fn worker_count(config: &Config) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let wanted = match config.requests.connection_threads {
-        0 => descriptors::default_threads(cores),
-        count => count,
-    };
-    wanted.min(config.store.memory_plan().threads_max())
+    config.effective_connection_threads(descriptors::default_threads(cores))
 }
 
 /// Says so if `--connection-threads` asks for more threads than the memory plan allows for.
@@ -124,7 +119,7 @@ pub fn excess_threads(config: &Config) -> Option<String> {
     (threads > fitting).then(|| {
         format!(
             "--connection-threads is {threads}, but the memory limit allows for {fitting}, so the member starts only \
-             {fitting}: remove the flag, or allow more memory"
+             {fitting}: for more threads, allow more memory"
         )
     })
 }
