@@ -44,8 +44,10 @@ pub struct Account {
     unread_event_bytes: Cell<usize>,
     /// The requests that are not read because they wait for a grant.
     paused_streams: Cell<u32>,
-    /// The requests that are being read, and that a narrow window would delay.
+    /// The large requests that have their grant, and are being read.
     arriving_requests: Cell<u32>,
+    /// The size of the messages that streams have brought since the last [burst](Self::take_burst).
+    streamed_bytes: Cell<usize>,
     progress: Progress,
     /// Wakes the connection's task, which waits in [`Self::until_closed`].
     connection: RefCell<Waker>,
@@ -76,7 +78,7 @@ impl Account {
         self.connection.borrow().wake_by_ref();
     }
 
-    /// Records that a request which needs a wide window has begun or ceased to arrive, and wakes the connection's task.
+    /// Records that a request with a grant has begun or ceased to arrive, and wakes the connection's task.
     pub fn record_arrival(&self, is_arriving: bool) {
         self.arriving_requests.update(|count| if is_arriving { count + 1 } else { count - 1 });
         self.connection.borrow().wake_by_ref();
@@ -85,6 +87,31 @@ impl Account {
     #[inline]
     pub fn has_arriving_request(&self) -> bool {
         self.arriving_requests.get() > 0
+    }
+
+    /// Records a message of a streaming call. The connection's task is woken if that completes a burst.
+    #[inline]
+    pub fn record_streamed(&self, bytes: usize) {
+        self.streamed_bytes.update(|streamed| streamed + bytes);
+        if self.has_burst() {
+            self.connection.borrow().wake_by_ref();
+        }
+    }
+
+    /// Whether the streams have brought another *burst*: so many small messages that a narrow window may delay them.
+    #[inline]
+    pub fn take_burst(&self) -> bool {
+        let has_burst = self.has_burst();
+        if has_burst {
+            self.streamed_bytes.set(0);
+        }
+        has_burst
+    }
+
+    /// A full window can end within a message, but at least half of it consists of whole ones.
+    #[inline]
+    fn has_burst(&self) -> bool {
+        self.streamed_bytes.get() >= self.stream_window as usize / 2
     }
 
     /// Lets the client send `bytes` of requests without a grant, unless memory is short.

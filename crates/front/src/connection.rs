@@ -202,7 +202,7 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
         let ended = accept(&connection_context, &mut connection, &flusher, context);
         connection_context.watches.poll(context);
         let ConnectionContext { http, bodies, .. } = &connection_context;
-        if !ended && windows.adapt(&mut connection, &flusher, &http.account, bodies) {
+        if !ended && windows.adapt(&mut connection, &flusher, &http.account, bodies, context) {
             context.waker().wake_by_ref();
         }
         if !flusher.check_pings(|| connection.has_streams()) {

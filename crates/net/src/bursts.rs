@@ -84,10 +84,10 @@ impl Bodies {
         self.0.lock().retain(|body| body.upgrade().inspect(|backlog| backlog.lock().compact()).is_some());
     }
 
-    /// The most that any one body has received and not yet given to its reader.
-    pub fn most_unread_bytes(&self) -> usize {
+    /// What the bodies have received and not yet given to their readers. It occupies the connection's window.
+    pub fn unread_bytes(&self) -> usize {
         let unread_bytes = |backlog: Arc<Mutex<Backlog>>| backlog.lock().stream.flow_control().used_capacity();
-        self.0.lock().iter().filter_map(Weak::upgrade).map(unread_bytes).max().unwrap_or(0)
+        self.0.lock().iter().filter_map(Weak::upgrade).map(unread_bytes).sum()
     }
 
     /// Makes h2 send the window updates that are due after the initial window has shrunk to `window_bytes`. Returns

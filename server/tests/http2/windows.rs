@@ -1,10 +1,13 @@
 //! The flow-control windows for the requests of a member with little memory.
 
+use kvorum_api::etcdserverpb::kv_client::KvClient;
+use kvorum_api::etcdserverpb::lease_client::LeaseClient;
 use kvorum_api::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
 use kvorum_api::framing::frame_of;
 use kvorum_testkit::client::put;
 use kvorum_testkit::process::Member;
-use kvorum_testkit::tools;
+use kvorum_testkit::{tools, wait};
+use tonic::transport::Endpoint;
 
 use crate::bursts::open;
 use crate::frames::*;
@@ -92,9 +95,7 @@ fn the_rest_of_a_large_request_takes_one_round_trip() {
         sender.client.send(DATA, END_STREAM, stream, &[]);
     }
     let version = || kvorum_testkit::http::post(member.url(), "/v3/kv/range", r#"{"key":"a2V5","keys_only":true}"#).1;
-    kvorum_testkit::run(kvorum_testkit::wait::until_value("all puts are applied", version, |reply| {
-        reply.contains(r#""version":"3""#)
-    }));
+    kvorum_testkit::run(wait::until_value("all puts are applied", version, |reply| reply.contains(r#""version":"3""#)));
 }
 
 #[test]
@@ -111,8 +112,11 @@ fn a_stream_gets_its_window_back_after_a_large_message() {
 
 #[test]
 fn the_rest_of_a_burst_of_small_requests_takes_one_round_trip() {
+    // The window ends between two creations, and within a renewal.
+    assert_eq!([creation(1_013), renewal()].map(|message| NARROW_BYTES % message.len()), [0, 1]);
+
     let member = small_member();
-    for (method, message) in [("Watch/Watch", creation(2_000)), ("Lease/LeaseKeepAlive", renewal())] {
+    for (method, message) in [("Watch/Watch", creation(1_013)), ("Lease/LeaseKeepAlive", renewal())] {
         let mut sender = Sender::connect(&member);
         sender.accept_responses(1 << 30);
         sender.send_large(1, method, &message.repeat(1_000_000 / message.len()));
@@ -158,10 +162,9 @@ fn few_connections_get_wide_while_their_requests_stay_unread() {
     let member = small_member();
     let renewals = renewal().repeat(100_000);
     let (first, rest) = renewals.split_at(NARROW_BYTES);
-    let mut senders: Vec<Sender> = (0..20).map(|_| Sender { stream: 1, ..Sender::connect(&member) }).collect();
 
-    let mut wide = 0;
-    for sender in &mut senders {
+    let stall_if_wide = |_| {
+        let mut sender = Sender { stream: 1, ..Sender::connect(&member) };
         sender.accept_responses(500_000);
         sender.client.send_bytes(&open(1, "Lease/LeaseKeepAlive"));
         sender.send(first);
@@ -174,15 +177,33 @@ fn few_connections_get_wide_while_their_requests_stay_unread() {
             responses.extend(frame.payload.iter().filter(|_| frame.kind == DATA));
         }
 
-        if is_wide {
+        is_wide.then(|| {
             sender.client.send(SETTINGS, ACK, 0, &[]);
-            let (of_cut_message, further) = rest.split_at(renewal().len());
-            sender.send(of_cut_message);
-            while !matches!(sender.next(), Frame { kind: SETTINGS, flags: 0, .. }) {}
-            sender.send(further);
-            sender.client.send(SETTINGS, ACK, 0, &[]);
-            wide += 1;
+            sender.send(rest);
+            sender
+        })
+    };
+
+    let mut stalled = Vec::from_iter((0..10).filter_map(stall_if_wide));
+    assert_eq!(Vec::from_iter(stalled.iter_mut().map(Sender::until_new_window)), [NARROW_BYTES; 10]);
+    stalled.extend((0..10).filter_map(stall_if_wide));
+    assert!(stalled.len() <= 13, "{} connections have got wide windows", stalled.len());
+}
+
+#[test]
+fn a_stream_that_is_not_read_leaves_room_for_the_other_calls_of_its_connection() {
+    let member = small_member();
+    kvorum_testkit::run(async {
+        let endpoint = Endpoint::from_shared(member.url().to_owned()).expect("a member's URL is valid");
+        let channel = endpoint.initial_stream_window_size(NARROW_BYTES as u32).connect_lazy();
+        let renewals = futures_util::stream::repeat(LeaseKeepAliveRequest { id: i64::MAX });
+        let _unread = LeaseClient::new(channel.clone()).lease_keep_alive(renewals).await.expect("the stream opens");
+
+        // Each large put widens the window of the renewals too.
+        let mut kv = KvClient::new(channel);
+        for _ in 0..20 {
+            let answered = tokio::time::timeout(wait::LONG, kv.put(put("key", vec![7; 1_000_000]))).await;
+            answered.expect("the put is answered").expect("the put succeeds");
         }
-    }
-    assert!((1..=12).contains(&wide), "{wide}");
+    });
 }

@@ -24,7 +24,7 @@ use kvorum_telemetry::metrics::{GrpcCode, Metrics};
 use kvorum_telemetry::traces::StreamTrace;
 
 use super::call_record::CallRecord;
-use super::incomplete_message::{Burst, IncompleteMessage};
+use super::incomplete_message::IncompleteMessage;
 use super::inflate_turns::{InflateTurns, Turn};
 use super::payload::Payload;
 use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
@@ -387,8 +387,7 @@ impl MessageReader {
     /// A request that has arrived only in part counts as memory of its connection, in `account`.
     pub fn new(body: Body, frames: MessageFrames, account: &Rc<Account>, inflating: &InflateTurns) -> Self {
         let incomplete = IncompleteMessage::new(account);
-        let (burst, inflating) = (Burst::default(), inflating.clone());
-        let body = FramedBody { body, frames, ended: false, incomplete, burst, inflating, turn: None };
+        let body = FramedBody { body, frames, ended: false, incomplete, inflating: inflating.clone(), turn: None };
         Self { source: MessageSource::Connection(body), counted: None }
     }
 
@@ -403,7 +402,7 @@ impl MessageReader {
         Self { source: MessageSource::Connection(FramedBody { body: bodies.adopt(framed.body), ..framed }), ..self }
     }
 
-    /// Counts the messages in the metrics.
+    /// Counts the messages of a streaming call, in the metrics and towards the bursts of its connection.
     pub fn count_in(&mut self, metrics: &Arc<Metrics>, method: GrpcMethod) {
         self.counted = Some((Arc::clone(metrics), method));
     }
@@ -417,6 +416,9 @@ impl MessageReader {
         // As in etcd, the end of the stream counts like a message.
         if let (Poll::Ready(_), Some((metrics, method))) = (&polled, &self.counted) {
             metrics.grpc.received(*method);
+            if let (Poll::Ready(Some(Ok(message))), MessageSource::Connection(body)) = (&polled, &self.source) {
+                body.incomplete.account().record_streamed(HEAD_BYTES + message.len());
+            }
         }
         polled
     }
@@ -450,7 +452,6 @@ struct FramedBody {
     frames: MessageFrames,
     ended: bool,
     incomplete: IncompleteMessage,
-    burst: Burst,
     inflating: InflateTurns,
     /// Set while a compressed message waits.
     turn: Option<Turn>,
@@ -458,23 +459,20 @@ struct FramedBody {
 
 impl FramedBody {
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        let message = match self.poll_whole(context) {
-            Poll::Ready(message) => message,
-            Poll::Pending => match self.incomplete.check(self.frames.waiting_bytes(), context) {
-                Ok(()) => {
-                    self.burst.record_wait(&self.incomplete);
-                    return Poll::Pending;
-                }
-                Err(status) => {
-                    self.frames.clear();
-                    Some(Err(status))
-                }
+        let polled = self.poll_whole(context);
+        if polled.is_ready() {
+            self.incomplete.clear();
+            return polled;
+        }
+        let checked = self.incomplete.check(self.frames.waiting_bytes(), context);
+        checked.map_or_else(
+            |status| {
+                self.frames.clear();
+                self.incomplete.clear();
+                Poll::Ready(Some(Err(status)))
             },
-        };
-
-        self.incomplete.clear();
-        self.burst.record_message(message.iter().flatten().map(|message| HEAD_BYTES + message.len()).sum());
-        Poll::Ready(message)
+            |()| Poll::Pending,
+        )
     }
 
     fn poll_whole(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {

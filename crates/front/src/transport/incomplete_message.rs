@@ -29,7 +29,7 @@ enum State {
     Granted { _arrival: Arrival },
 }
 
-/// A message that needs no further grant, and is being read. Its connection may have wide windows meanwhile.
+/// A message that has its grant, and is being read.
 struct Arrival(Rc<Account>);
 
 impl Arrival {
@@ -64,36 +64,15 @@ impl Drop for Pause {
     }
 }
 
-/// Treats the small messages of a stream like one large message, once they have filled its window together. A distant
-/// client could otherwise send only one narrow window in each round trip.
-#[derive(Default)]
-pub struct Burst {
-    /// The size of the stream's messages since the last [`Arrival`] began.
-    bytes: usize,
-    arrival: Option<Arrival>,
-}
-
-impl Burst {
-    #[inline]
-    pub fn record_message(&mut self, bytes: usize) {
-        self.bytes += bytes;
-        self.arrival = None;
-    }
-
-    /// Call this before waiting for more of `message`. A client whose window is full stops in the middle of a message,
-    /// and a client that has nothing more to send stops after one.
-    pub fn record_wait(&mut self, message: &IncompleteMessage) {
-        let account = message.held.account();
-        if message.received_bytes > 0 && self.bytes >= account.stream_window as usize / 2 {
-            *self = Self { bytes: 0, arrival: Some(Arrival::begin(account)) };
-        }
-    }
-}
-
 impl IncompleteMessage {
     #[inline]
     pub fn new(account: &Rc<Account>) -> Self {
         Self { held: account.charge(Purpose::Call, 0), received_bytes: 0, state: State::Ungranted, time_left: None }
+    }
+
+    #[inline]
+    pub fn account(&self) -> &Account {
+        self.held.account()
     }
 
     /// Whether the connection holds so much that [`Self::check`] fails.

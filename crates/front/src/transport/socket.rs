@@ -28,11 +28,13 @@ struct SocketState {
     socket: ClientSocket,
     account: Rc<Account>,
     writes: GatheredWrites,
+    received_bytes: u64,
 }
 
 /// Splits a socket into the half for h2 and the half for the connection's task.
 pub fn gather(socket: ClientSocket, account: Rc<Account>) -> (GatheringSocket, Flusher) {
-    let state = Rc::new(RefCell::new(SocketState { socket, account, writes: GatheredWrites::default() }));
+    let state = SocketState { socket, account, writes: GatheredWrites::default(), received_bytes: 0 };
+    let state = Rc::new(RefCell::new(state));
     (GatheringSocket(Rc::clone(&state)), Flusher(state))
 }
 
@@ -50,6 +52,10 @@ impl Flusher {
     /// When data was last received.
     pub fn last_read(&self) -> Instant {
         self.0.borrow().socket.last_read()
+    }
+
+    pub fn received_bytes(&self) -> u64 {
+        self.0.borrow().received_bytes
     }
 
     /// Whether the client has sent any frame after the preface.
@@ -113,8 +119,11 @@ impl SocketState {
 
 impl AsyncRead for GatheringSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let SocketState { socket, account, .. } = &mut *self.0.borrow_mut();
-        super::poll_counted_read(account, socket, context, buffer)
+        let SocketState { socket, account, received_bytes, .. } = &mut *self.0.borrow_mut();
+        let filled_bytes = buffer.filled().len();
+        let polled = super::poll_counted_read(account, socket, context, buffer);
+        *received_bytes += (buffer.filled().len() - filled_bytes) as u64;
+        polled
     }
 }
 
