@@ -118,7 +118,7 @@ pub fn open_with(
     let applied = loaded.applied();
     let storage_version = loaded.meta.storage_version.clone();
     shared.publish_purged_revision(loaded.meta.compact_revision());
-    let restored = loaded.install(&shared, shared.index.write());
+    let restored = loaded.install(&shared, shared.index.write(), shared.leases.write());
 
     let mut writer = Writer {
         shared,
@@ -184,8 +184,8 @@ impl Writer {
     /// of [`Self::restore`], but the call takes only about as long as `switch` and freeing the old index. No
     /// value is in memory until the caller runs [`Reader::value_loader`].
     ///
-    /// If the snapshot's index [was deferred](StoredRevisions::defer_index), this method frees the old index first, and
-    /// readers wait while it builds the new one. If that fails, all reads of keys fail, and the member must stop.
+    /// If the snapshot's index [was deferred](StoredRevisions::defer_index), this method frees the old index and leases
+    /// first, and their readers wait while it builds the new ones. If that fails, all reads of keys fail, and the member must stop.
     pub fn install(
         &mut self,
         received: Received,
@@ -202,9 +202,13 @@ impl Writer {
         let shared = self.shared.clone();
         let mut index = shared.index.write();
         loaded.switch_backend(&shared, switch)?;
-        let loaded =
-            if is_index_deferred { Loaded::read_instead_of(&mut index, &self.config, &shared)? } else { loaded };
-        let restored = loaded.install(&shared, index);
+        let restored = if is_index_deferred {
+            drop(loaded);
+            let leases = free_keys(&mut index, &shared);
+            Loaded::read_switched(&self.config, &shared)?.install(&shared, index, leases)
+        } else {
+            loaded.install(&shared, index, shared.leases.write())
+        };
 
         self.compactions = compactions;
         self.storage_version = storage_version;
@@ -216,6 +220,18 @@ impl Writer {
         self.record_replacement();
         Ok(restored)
     }
+}
+
+/// Frees all that holds the store's keys, so that those of a received database fit. The leases stay locked, because a
+/// permission check would pass for a lease that seems to have no keys.
+fn free_keys<'a>(index: &mut Index, shared: &'a SharedStore) -> RwLockWriteGuard<'a, Leases> {
+    *index = Index::new(0);
+    // The overlay's large deletions refer to the old index.
+    shared.overlay.write().clear();
+
+    let mut leases = shared.leases.write();
+    *leases = Leases::default();
+    leases
 }
 
 /// A snapshot from another member, read into memory and ready for `Writer::install`. Reading is slow, so it is a
@@ -317,12 +333,8 @@ impl Loaded {
         switch().inspect_err(|_| shared.publish_purged_revision(purged_revision))
     }
 
-    /// Loads the received database, which is the store's backend by now. Frees `old_index` first, so that only one
-    /// index is in memory.
-    fn read_instead_of(old_index: &mut Index, config: &StoreConfig, shared: &SharedStore) -> Result<Self, OpenError> {
-        *old_index = Index::new(0);
-        // The overlay's large deletions refer to the old index.
-        shared.overlay.write().clear();
+    /// Loads the received database, which is the store's backend by now.
+    fn read_switched(config: &StoreConfig, shared: &SharedStore) -> Result<Self, OpenError> {
         let backend = &*shared.backend;
         let read =
             || Self::read(config, backend, StoredRevisions::read(backend, config.value_budget_bytes)?.into_index()?);
@@ -331,11 +343,17 @@ impl Loaded {
 
     /// Replaces the shared state with the loaded state. The backend must have the loaded data already: a reader that no
     /// longer finds a value in the overlay must find it there.
-    fn install(self, shared: &SharedStore, mut index: RwLockWriteGuard<'_, Index>) -> Restored {
+    fn install(
+        self,
+        shared: &SharedStore,
+        mut index: RwLockWriteGuard<'_, Index>,
+        mut leases: RwLockWriteGuard<'_, Leases>,
+    ) -> Restored {
         let old_index = std::mem::replace(&mut *index, self.index);
+        *leases = self.lease_table;
+        drop(leases);
         shared.overlay.write().clear();
         shared.records.write().clear();
-        *shared.leases.write() = self.lease_table;
         *shared.alarms.write() = self.alarms;
         let membership = Arc::new(self.membership);
         *shared.membership.write() = Arc::clone(&membership);

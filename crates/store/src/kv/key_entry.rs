@@ -16,6 +16,9 @@ pub(crate) use self::content::head_of;
 use super::stamps::{Stamp, Stamps};
 use crate::revision::{KvBytes, Revision};
 
+/// A key in the tree of its lease, without the key's own bytes.
+const ATTACHMENT_BYTES: usize = 72;
+
 /// A revision at which a key was put or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRevision {
@@ -280,10 +283,11 @@ impl KeyEntry {
         *self = rebuilt.expect("a key has a revision");
     }
 
-    /// The memory that the entry takes if its value is not in memory.
+    /// The memory that the entry takes if its value is not in memory, with the copy of the key in its lease.
     pub(crate) fn memory_bytes(&self) -> usize {
         let cold_bytes = self.cold.as_ref().map_or(0, |_| size_of::<ColdFields>() + self.packed_bytes());
-        size_of::<Self>() + self.key().len() + cold_bytes
+        let lease_bytes = if self.lease() == LeaseId::NONE { 0 } else { ATTACHMENT_BYTES + self.key().len() };
+        size_of::<Self>() + self.key().len() + cold_bytes + lease_bytes
     }
 
     /// What the key costs the member without its value: [`Self::memory_bytes`], the spare room of allocations, and the
@@ -292,8 +296,6 @@ impl KeyEntry {
     pub(crate) fn resident_bytes(&self) -> u64 {
         /// The entry's share of its chunk.
         const TABLE_BYTES: usize = 20;
-        /// A key in the tree of its lease, without the key's own bytes.
-        const ATTACHMENT_BYTES: usize = 72;
         /// A longer tombstone takes pages of its own, which LMDB may keep in memory until the commit.
         const SHORT_KEY_BYTES_MAX: usize = 4000;
 

@@ -79,7 +79,7 @@ impl Reader {
     ///
     /// Returns whether that has made enough room: two indexes may take 1.5 times the memory of one with its values.
     pub fn make_room_for_second_index(&self) -> bool {
-        let mut index_bytes = 0;
+        let mut index_bytes = self.lease_count() as u64 * LEASE_BYTES;
         let mut next = Some(Box::default());
         while let Some(from) = next {
             let mut index = self.shared.index.write();

@@ -163,6 +163,38 @@ fn a_large_index_has_room_beside_it_only_if_its_values_have_taken_as_much() {
     }
 }
 
+#[test]
+fn leases_and_their_copies_of_keys_need_room_beside_the_index_too() {
+    let grant =
+        |id| InternalRaftRequest { lease_grant: Some(LeaseGrantRequest { id, ttl: 100 }), ..Default::default() };
+    for (leases, lease, has_room) in [(1, 0, true), (1, 1, false), (10_000, 0, false)] {
+        let mut member = Member::new(0);
+        (1..=leases).for_each(|id| member.apply(id, &grant(id as i64)));
+        for key in 1..=60 {
+            let put = PutRequest { key: format!("{key}{}", "k".repeat(100_000)).into(), lease, ..Default::default() };
+            member.apply(leases + key, &InternalRaftRequest { put: Some(put), ..Default::default() });
+        }
+        assert_eq!(member.reader.make_room_for_second_index(), has_room, "{leases} leases, keys with lease {lease}");
+    }
+}
+
+/// A damaged record stops the installation while it builds the new index.
+#[test]
+fn the_keys_of_the_old_leases_are_freed_before_a_deferred_index_is_built() {
+    let (leader, mut follower, _) = leader_and_follower(0, 320);
+    follower.commit();
+    let key = Arc::downgrade(&follower.reader.lease_keys(LeaseId(7))[0]);
+    let received = receive_without_index(&follower, &leader.backend).expect("the leader's records");
+    assert!(key.upgrade().is_some());
+
+    let installed = follower.writer.install(received, || {
+        follower.backend.put(Bucket::Key, b"damaged", b"");
+        Ok(())
+    });
+    assert!(matches!(installed, Err(OpenError::Malformed { .. })));
+    assert!(key.upgrade().is_none());
+}
+
 /// Checks `database` as a member does that has no room for a second index.
 fn receive_without_index(member: &Member, database: &MemoryBackend) -> Result<Received, OpenError> {
     let mut revisions = StoredRevisions::new(member.writer.config().value_budget_bytes, NoWorkers);
