@@ -56,8 +56,8 @@ impl Config {
         self.files.wal_segment_bytes.min(fitting.unwrap_or(u64::MAX))
     }
 
-    /// `--connection-threads`, or `default` if that is 0. Neither may exceed what fits into the memory, because no budget
-    /// counts what a thread keeps for itself.
+    /// `--connection-threads`, or `default` if that is 0. Neither may exceed what fits into the memory, because no
+    /// budget counts what a thread keeps for itself.
     #[doc(hidden)]
     pub fn effective_connection_threads(&self, default: usize) -> usize {
         let wanted = NonZero::new(self.requests.connection_threads).map_or(default, NonZero::get);
