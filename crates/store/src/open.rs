@@ -24,11 +24,12 @@ use crate::keyspace::{alarm, auth, cluster, lease, members, meta};
 use crate::kv::compaction::Compactions;
 use crate::kv::hash::FinishedHashes;
 use crate::kv::index::Index;
+use crate::kv::key_entry::ATTACHMENT_BYTES;
 use crate::kv::write::Uncommitted;
 use crate::lease::{LeaseInfo, Leases};
 use crate::member::Membership;
 use crate::reader::Reader;
-use crate::reader::resident::LEASE_BYTES;
+use crate::reader::resident::{LEASE_BYTES, SMALL_INDEX_BYTES};
 use crate::shared::SharedStore;
 use crate::{Position, RecordError};
 
@@ -184,8 +185,9 @@ impl Writer {
     /// of [`Self::restore`], but the call takes only about as long as `switch` and freeing the old index. No
     /// value is in memory until the caller runs [`Reader::value_loader`].
     ///
-    /// If the snapshot's index [was deferred](StoredRevisions::defer_index), this method frees the old index and leases
-    /// first, and their readers wait while it builds the new ones. If that fails, all reads of keys fail, and the member must stop.
+    /// If the snapshot's index [was deferred](StoredRevisions::defer_index), this method frees the old index first, and
+    /// readers wait while it builds the new one. So do the readers of leases, if those take much memory. If the
+    /// building fails, all reads of keys fail, and the member must stop.
     pub fn install(
         &mut self,
         received: Received,
@@ -204,8 +206,10 @@ impl Writer {
         loaded.switch_backend(&shared, switch)?;
         let restored = if is_index_deferred {
             drop(loaded);
-            let leases = free_keys(&mut index, &shared);
-            Loaded::read_switched(&self.config, &shared)?.install(&shared, index, leases)
+            free_index(&mut index, &shared);
+            let freed_leases = free_large_leases(&shared);
+            let loaded = Loaded::read_switched(&self.config, &shared)?;
+            loaded.install(&shared, index, freed_leases.unwrap_or_else(|| shared.leases.write()))
         } else {
             loaded.install(&shared, index, shared.leases.write())
         };
@@ -222,16 +226,22 @@ impl Writer {
     }
 }
 
-/// Frees all that holds the store's keys, so that those of a received database fit. The leases stay locked, because a
-/// permission check would pass for a lease that seems to have no keys.
-fn free_keys<'a>(index: &mut Index, shared: &'a SharedStore) -> RwLockWriteGuard<'a, Leases> {
+fn free_index(index: &mut Index, shared: &SharedStore) {
     *index = Index::new(0);
     // The overlay's large deletions refer to the old index.
     shared.overlay.write().clear();
+}
 
+/// Frees the leases with their copies of keys, unless they are small. They then stay locked, because a permission check
+/// would pass for a lease that seems to have no keys. Small ones remain, so that renewals need not wait.
+fn free_large_leases(shared: &SharedStore) -> Option<RwLockWriteGuard<'_, Leases>> {
     let mut leases = shared.leases.write();
+    let key_bytes = leases.ids().flat_map(|id| leases.keys(id)).map(|key| (ATTACHMENT_BYTES + key.len()) as u64);
+    if leases.len() as u64 * LEASE_BYTES + key_bytes.sum::<u64>() <= SMALL_INDEX_BYTES {
+        return None;
+    }
     *leases = Leases::default();
-    leases
+    Some(leases)
 }
 
 /// A snapshot from another member, read into memory and ready for `Writer::install`. Reading is slow, so it is a

@@ -17,7 +17,7 @@ use super::stamps::{Stamp, Stamps};
 use crate::revision::{KvBytes, Revision};
 
 /// A key in the tree of its lease, without the key's own bytes.
-const ATTACHMENT_BYTES: usize = 72;
+pub(crate) const ATTACHMENT_BYTES: usize = 72;
 
 /// A revision at which a key was put or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

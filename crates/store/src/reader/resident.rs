@@ -14,7 +14,7 @@ const STRIPES: usize = 8;
 const CHUNKS_FREED_PER_TURN: usize = 128;
 
 /// A second index of this size matters little beside the memory that every member needs.
-const SMALL_INDEX_BYTES: u64 = 8 * 1024 * 1024;
+pub(crate) const SMALL_INDEX_BYTES: u64 = 8 * 1024 * 1024;
 
 /// A lease with its timer, and with the first node of its tree of keys.
 pub(crate) const LEASE_BYTES: u64 = 512;

@@ -180,19 +180,22 @@ fn leases_and_their_copies_of_keys_need_room_beside_the_index_too() {
 
 /// A damaged record stops the installation while it builds the new index.
 #[test]
-fn the_keys_of_the_old_leases_are_freed_before_a_deferred_index_is_built() {
-    let (leader, mut follower, _) = leader_and_follower(0, 320);
-    follower.commit();
-    let key = Arc::downgrade(&follower.reader.lease_keys(LeaseId(7))[0]);
-    let received = receive_without_index(&follower, &leader.backend).expect("the leader's records");
-    assert!(key.upgrade().is_some());
+fn the_old_leases_are_freed_before_a_deferred_index_is_built_unless_they_are_small() {
+    for (key_bytes, is_freed) in [(10, false), (10_000_000, true)] {
+        let (leader, mut follower, _) = leader_and_follower(0, 320);
+        let put = PutRequest { key: "k".repeat(key_bytes).into(), lease: 7, ..Default::default() };
+        follower.apply(302, &InternalRaftRequest { put: Some(put), ..Default::default() });
+        follower.commit();
+        let key = Arc::downgrade(&follower.reader.lease_keys(LeaseId(7))[0]);
+        let received = receive_without_index(&follower, &leader.backend).expect("the leader's records");
 
-    let installed = follower.writer.install(received, || {
-        follower.backend.put(Bucket::Key, b"damaged", b"");
-        Ok(())
-    });
-    assert!(matches!(installed, Err(OpenError::Malformed { .. })));
-    assert!(key.upgrade().is_none());
+        let installed = follower.writer.install(received, || {
+            follower.backend.put(Bucket::Key, b"damaged", b"");
+            Ok(())
+        });
+        assert!(matches!(installed, Err(OpenError::Malformed { .. })));
+        assert_eq!(key.upgrade().is_none(), is_freed);
+    }
 }
 
 /// Checks `database` as a member does that has no room for a second index.
