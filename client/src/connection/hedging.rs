@@ -15,8 +15,8 @@ use crate::budget::Budget;
 use crate::error::{Error, Result};
 use crate::transport::{CallHead, Http2, Member, Transport as _};
 
-/// A late call checks with this backoff whether it may be repeated. The maximum bounds its delay after an election.
-/// Late calls poll because waking them together would repeat them all at once in an overloaded cluster.
+/// A call whose response is overdue checks with this backoff whether it may be retried at another member. The maximum
+/// bounds its delay after an election. Each call has its own timer, so that retries do not hit a busy cluster together.
 const LATE_PAUSE_MIN: Duration = Duration::from_millis(15);
 const LATE_PAUSE_MAX: Duration = Duration::from_millis(60);
 

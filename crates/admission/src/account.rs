@@ -46,7 +46,7 @@ pub struct Account {
     paused_streams: Cell<u32>,
     /// The large requests that have their grant, and are being read.
     arriving_requests: Cell<u32>,
-    /// The size of the messages that streams have brought since the last [burst](Self::take_burst).
+    /// The bytes of requests on streams, such as Watch, since [`Self::take_burst`] last returned true.
     streamed_bytes: Cell<usize>,
     progress: Progress,
     /// Wakes the connection's task, which waits in [`Self::until_closed`].
@@ -89,7 +89,7 @@ impl Account {
         self.arriving_requests.get() > 0
     }
 
-    /// Records a message of a streaming call. The connection's task is woken if that completes a burst.
+    /// Counts a request on a stream, such as Watch. After a burst of them, wakes the connection to widen its windows.
     #[inline]
     pub fn record_streamed(&self, bytes: usize) {
         self.streamed_bytes.update(|streamed| streamed + bytes);
@@ -98,7 +98,7 @@ impl Account {
         }
     }
 
-    /// Whether the streams have brought another *burst*: so many small messages that a narrow window may delay them.
+    /// Whether the client has sent a *burst*: half a flow-control window of requests on streams. Resets the count.
     #[inline]
     pub fn take_burst(&self) -> bool {
         let has_burst = self.has_burst();

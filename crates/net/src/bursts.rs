@@ -84,7 +84,7 @@ impl Bodies {
         self.0.lock().retain(|body| body.upgrade().inspect(|backlog| backlog.lock().compact()).is_some());
     }
 
-    /// What the bodies have received and not yet given to their readers. It occupies the connection's window.
+    /// The request bytes that have arrived and that no call has read yet. They use up the connection's HTTP/2 window.
     pub fn unread_bytes(&self) -> usize {
         let unread_bytes = |backlog: Arc<Mutex<Backlog>>| backlog.lock().stream.flow_control().used_capacity();
         self.0.lock().iter().filter_map(Weak::upgrade).map(unread_bytes).sum()

@@ -228,7 +228,7 @@ impl Writer {
 
 fn free_index(index: &mut Index, shared: &SharedStore) {
     *index = Index::new(0);
-    // The overlay's large deletions refer to the old index.
+    // The overlay (changes that await a backend commit) lists the keys of a large DeleteRange through the old index.
     shared.overlay.write().clear();
 }
 
@@ -343,7 +343,7 @@ impl Loaded {
         switch().inspect_err(|_| shared.publish_purged_revision(purged_revision))
     }
 
-    /// Loads the received database, which is the store's backend by now.
+    /// Builds the key index and the leases from the leader's snapshot, after [`Self::switch_backend`].
     fn read_switched(config: &StoreConfig, shared: &SharedStore) -> Result<Self, OpenError> {
         let backend = &*shared.backend;
         let read =

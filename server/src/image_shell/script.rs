@@ -33,7 +33,7 @@ const SEPARATORS: [(&str, Condition); 4] = [
     ("\n", Condition::Always),
 ];
 
-/// The shell keywords and builtins that the image's shell refuses, because it cannot run them as programs.
+/// Keywords and builtins of `sh` that the container image's minimal shell does not implement, and so rejects.
 const UNSUPPORTED_COMMANDS: &[&str] =
     &["!", ".", "[", "[[", "case", "cd", "eval", "for", "if", "source", "test", "trap", "unset", "until", "while", "{"];
 

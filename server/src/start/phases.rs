@@ -146,7 +146,7 @@ impl<'a> Listening<'a> {
         warn_if_unreachable(config);
         descriptor_shares::check_threads(config.requests.connection_threads).map_err(StartError::of)?;
         if let Some(reason) = super::client_port::excess_threads(config) {
-            tracing::warn!(for_why = false, reason, "not all connection threads fit into memory");
+            tracing::warn!(for_why = false, reason, "lowered --connection-threads to fit the memory limit");
         }
         let allowed = decision::decide(config, &self.network(), &self.progress.tasks)?;
         let permit = allowed.permit.clone();

@@ -402,7 +402,7 @@ impl MessageReader {
         Self { source: MessageSource::Connection(FramedBody { body: bodies.adopt(framed.body), ..framed }), ..self }
     }
 
-    /// Counts the messages of a streaming call, in the metrics and towards the bursts of its connection.
+    /// Counts the requests of a streaming call in the gRPC metrics, and reports their size for HTTP/2 flow control.
     pub fn count_in(&mut self, metrics: &Arc<Metrics>, method: GrpcMethod) {
         self.counted = Some((Arc::clone(metrics), method));
     }

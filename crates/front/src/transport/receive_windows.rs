@@ -125,7 +125,8 @@ impl ReceiveWindows {
         has_changed
     }
 
-    /// A count visits all streams. So while the windows are wide, it is repeated only after each narrow window of data.
+    /// Updates `unread_bytes`. That visits every stream of the connection, so a connection with wide windows does it
+    /// only once for each `stream_window` bytes that it receives.
     #[inline]
     fn count_unread(&mut self, socket: &Flusher, account: &Account, bodies: &Bodies) {
         if self.permit.is_none() {
@@ -137,7 +138,8 @@ impl ReceiveWindows {
         }
     }
 
-    /// The connection's task is woken when the burst ends.
+    /// Whether the client's last burst of requests was less than [`BURST_TIME`] ago.
+    /// The connection's task is woken after that time, so that it narrows the windows.
     #[inline]
     fn is_in_burst(&mut self, account: &Account, context: &mut Context<'_>) -> bool {
         if account.take_burst() {

@@ -16,7 +16,7 @@ pub(crate) use self::content::head_of;
 use super::stamps::{Stamp, Stamps};
 use crate::revision::{KvBytes, Revision};
 
-/// A key in the tree of its lease, without the key's own bytes.
+/// The memory that a lease needs for each attached key, in addition to its copy of the key.
 pub(crate) const ATTACHMENT_BYTES: usize = 72;
 
 /// A revision at which a key was put or deleted.
@@ -283,7 +283,7 @@ impl KeyEntry {
         *self = rebuilt.expect("a key has a revision");
     }
 
-    /// The memory that the entry takes if its value is not in memory, with the copy of the key in its lease.
+    /// The memory of this key without its cached value. If the key has a lease, that includes the lease's copy of it.
     pub(crate) fn memory_bytes(&self) -> usize {
         let cold_bytes = self.cold.as_ref().map_or(0, |_| size_of::<ColdFields>() + self.packed_bytes());
         let lease_bytes = if self.lease() == LeaseId::NONE { 0 } else { ATTACHMENT_BYTES + self.key().len() };
