@@ -1,6 +1,6 @@
 # docs/kubernetes.md explains how the cluster starts, recovers and changes its size. The chart refuses unknown values.
 
-# Required. Either one text, such as registry.example.org/kvorum:0.4.0, or `registry`, `repository`, `tag`, `digest` and
+# Required. Either one text, such as registry.example.org/kvorum:0.5.0, or `registry`, `repository`, `tag`, `digest` and
 # `pullPolicy` below `image`; the tag then defaults to the chart's version. docs/kubernetes.md says how to make it.
 image:
 # Always, IfNotPresent or Never. Empty: the default of Kubernetes.

@@ -18,7 +18,7 @@
   {{- $parts = append $parts (and $tag (print ":" (toJson $tag | trimAll "\""))) }}
   {{- $image = append $parts (and $image.digest (print "@" $image.digest)) | compact | join "" }}
 {{- end }}
-{{- required "set image to the image of Kvorum that you use, such as kvorum:0.4.0" $image }}
+{{- required "set image to the image of Kvorum that you use, such as kvorum:0.5.0" $image }}
 {{- end }}
 
 {{/* The values of `global` that apply, as JSON. Chart 0.1.0 ignored them all, so they may have a type that suits only
