@@ -5,7 +5,7 @@ use kvorum_interop::releases::{Release, check};
 
 fn releases() -> Vec<Release> {
     let all = Release::all();
-    let released = ["f1c0894", "966bc37", "49e52aa5", "6107341b", "9dac23fd", "f00b1c95"];
+    let released = ["f1c0894", "966bc37", "49e52aa5", "6107341b", "9dac23fd", "f00b1c95", "1ad69ef8"];
     assert!(all.iter().map(|release| &release.commit).take(released.len()).eq(released), "{all:?}");
     assert!(all.iter().map(|release| release.number).eq(1..=all.len()), "the data of a release are missing: {all:?}");
     all

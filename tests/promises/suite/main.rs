@@ -21,6 +21,7 @@ mod chart;
 mod command_lines;
 mod edges;
 mod lists;
+mod release_1ad69ef8;
 mod release_49e52aa5;
 mod release_6107341b;
 mod release_966bc37;
@@ -64,4 +65,9 @@ fn a_program_of_9dac23fd_works() {
 #[test]
 fn a_program_of_f00b1c95_works() {
     run(async { release_f00b1c95::run(Folder::new().path()).await.expect("the program succeeds") });
+}
+
+#[test]
+fn a_program_of_1ad69ef8_works() {
+    run(async { release_1ad69ef8::run(Folder::new().path()).await.expect("the program succeeds") });
 }
