@@ -19,8 +19,8 @@ impl HealthSource for Core {
         self.status.is_learner()
     }
 
-    fn lost_files(&self) -> Option<String> {
-        self.lost_files_text()
+    fn unusable_files(&self) -> Option<String> {
+        self.lost_files_text().or_else(|| self.damage_text().map(str::to_owned))
     }
 
     fn alarms(&self) -> Vec<&'static str> {

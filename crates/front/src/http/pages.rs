@@ -35,8 +35,8 @@ pub trait HealthSource {
     /// Whether a leader is known.
     fn has_leader(&self) -> bool;
     fn is_learner(&self) -> bool;
-    /// What to tell an operator if the member's files have lost their paths.
-    fn lost_files(&self) -> Option<String> {
+    /// What to tell an operator if the member's files have lost their paths, or its database is damaged.
+    fn unusable_files(&self) -> Option<String> {
         None
     }
     /// The kinds of the active alarms: `NOSPACE`, `CORRUPT` or `UNKNOWN`.
@@ -170,7 +170,7 @@ async fn health(source: &impl HealthSource, metrics: &Metrics, query: &[(String,
     let alarm = source.alarms().into_iter().find(|alarm| !excluded.contains(alarm));
     let reason = if let Some(alarm) = alarm {
         Some(format!("ALARM {alarm}"))
-    } else if let Some(text) = source.lost_files().filter(|_| !serializable) {
+    } else if let Some(text) = source.unusable_files().filter(|_| !serializable) {
         // Liveness probes ask with `serializable`, and a restart would destroy the data.
         Some(Unhealthy::Stuck(text).to_string())
     } else if !serializable && !source.has_leader() {
