@@ -133,7 +133,9 @@ impl Folder {
 
 impl Objects for Folder {
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> BoxFuture<'a, Result<Creation, StoreError>> {
-        Box::pin(async move { self.create_file(&self.root.join(name), &content).map_err(to_store_error) })
+        Box::pin(async move {
+            self.create_file(&self.root.join(name), &content).map_err(|error| to_store_error(error, &self.root))
+        })
     }
 
     fn create_after<'a>(
@@ -148,7 +150,9 @@ impl Objects for Folder {
     fn read<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Bytes>, StoreError>> {
         Box::pin(async move {
             let path = self.root.join(name);
-            unless_absent(read_file(&path)).map_err(DiskError::at("read", &path)).map_err(to_store_error)
+            unless_absent(read_file(&path))
+                .map_err(DiskError::at("read", &path))
+                .map_err(|error| to_store_error(error, &self.root))
         })
     }
 
@@ -156,7 +160,8 @@ impl Objects for Folder {
         Box::pin(async move {
             let ListRequest { folder, after, token, count_max } = request;
             let mut found = Vec::new();
-            self.list_below(folder, token.unwrap_or(after), count_max, &mut found).map_err(to_store_error)?;
+            self.list_below(folder, token.unwrap_or(after), count_max, &mut found)
+                .map_err(|error| to_store_error(error, &self.root))?;
             Ok(Page::ending_with_name(found, count_max))
         })
     }
@@ -164,7 +169,9 @@ impl Objects for Folder {
     fn remove<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             let path = self.root.join(name);
-            unless_absent(fs::remove_file(&path)).map_err(DiskError::at("remove", &path)).map_err(to_store_error)?;
+            unless_absent(fs::remove_file(&path))
+                .map_err(DiskError::at("remove", &path))
+                .map_err(|error| to_store_error(error, &self.root))?;
             // Remove the parent folders that have become empty. `remove_dir` fails for a folder that still has content.
             let mut parents = path.ancestors().skip(1).take(name.matches('/').count());
             parents.all(|parent| fs::remove_dir(parent).is_ok());
@@ -218,7 +225,7 @@ fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn to_store_error(error: DiskError) -> StoreError {
+fn to_store_error(error: DiskError, root: &Path) -> StoreError {
     use ErrorKind::{
         HostUnreachable, NetworkUnreachable, NotConnected, PermissionDenied, StaleNetworkFileHandle, TimedOut,
     };
@@ -227,13 +234,26 @@ fn to_store_error(error: DiskError) -> StoreError {
         StaleNetworkFileHandle => (FailureKind::Busy, ""),
         HostUnreachable | NetworkUnreachable | NotConnected | TimedOut => (FailureKind::Unreachable, ""),
         _ if error.cause.raw_os_error() == Some(EIO) => (FailureKind::Unreachable, ""),
-        PermissionDenied => (
-            FailureKind::Refused,
-            "; users with different ids need a common group: run `chgrp -R GROUP` and `chmod -R g+rwX` on the archive",
-        ),
+        PermissionDenied => (FailureKind::Refused, remedy_for_denied_access(root)),
         _ => (FailureKind::Refused, ""),
     };
     StoreError { kind, text: format!("{error}{remedy}") }
+}
+
+/// A missing or empty archive may be a mount point without its volume. With wider permissions, the backups would then
+/// go to the machine's own disk, and the next mount would hide them.
+fn remedy_for_denied_access(root: &Path) -> &'static str {
+    let has_objects = |entries: fs::ReadDir| entries.flatten().any(|entry| entry.file_name() != "lost+found");
+    match unless_absent(fs::read_dir(root)).map(|entries| entries.is_some_and(has_objects)) {
+        Ok(true) => {
+            "; users with different ids need a common group: run `chgrp -R GROUP` and `chmod -R g+rwX` on the archive"
+        }
+        Ok(false) => {
+            "; the archive is missing or empty, so check that its volume is mounted. Only then create the directory, \
+             and give it to this user"
+        }
+        Err(_) => "; check that the archive's volume is mounted. Only then give this user access to the directory",
+    }
 }
 
 #[cfg(test)]
@@ -241,6 +261,20 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn wider_permissions_are_advised_only_for_an_archive_that_is_there() {
+        let volume = tempfile::tempdir().expect("a folder");
+        let advice =
+            |root: &Path| to_store_error(DiskError::new("create", root, ErrorKind::PermissionDenied.into()), root).text;
+        for root in [volume.path(), &volume.path().join("backups")] {
+            let text = advice(root);
+            assert!(text.contains("is mounted") && !text.contains("chmod"), "{text}");
+        }
+
+        fs::create_dir(volume.path().join(INCOMING)).expect("the folder is writable");
+        assert!(advice(volume.path()).contains("chmod"));
+    }
 
     #[test]
     fn a_folder_that_lacks_the_previous_object_is_not_written_to() {
@@ -261,7 +295,8 @@ mod tests {
 
     #[test]
     fn errors_of_a_network_file_system_are_worth_waiting_for() {
-        let kind_of = |error: io::Error| to_store_error(DiskError::new("read", Path::new("a"), error)).kind;
+        let kind_of =
+            |error: io::Error| to_store_error(DiskError::new("read", Path::new("a"), error), Path::new("a")).kind;
         assert_eq!(kind_of(ErrorKind::StaleNetworkFileHandle.into()), FailureKind::Busy);
         assert_eq!(kind_of(io::Error::from_raw_os_error(EIO)), FailureKind::Unreachable);
         assert_eq!(kind_of(ErrorKind::PermissionDenied.into()), FailureKind::Refused);

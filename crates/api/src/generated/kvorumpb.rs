@@ -924,6 +924,18 @@ pub struct MemberReport {
     /// It has --auto-reclaim, and leaves the history out of its reserves. Releases before 0.4 count the history.
     #[prost(bool, tag = "75")]
     pub reclaims_history: bool,
+    /// Missing if it could not be estimated in time, and before release 0.5.
+    #[prost(message, optional, tag = "76")]
+    pub history_size: ::core::option::Option<HistorySize>,
+}
+/// An estimate of what a compaction to the current revision would free.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistorySize {
+    #[prost(uint64, tag = "1")]
+    pub database_bytes: u64,
+    /// The memory of the key index.
+    #[prost(uint64, tag = "2")]
+    pub index_bytes: u64,
 }
 /// An automatic repair of a member's data.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

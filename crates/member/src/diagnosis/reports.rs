@@ -61,7 +61,8 @@ struct RelayRequest {
 /// This member's own report. No other member is asked.
 pub async fn own(core: &Core) -> MemberReport {
     let mut activity = diagnostics::activity(core, &ActivityRequest::default()).await;
-    let largest_prefixes = quota_recovery::largest_prefixes(core).await;
+    let (largest_prefixes, history_size) =
+        tokio::join!(quota_recovery::largest_prefixes(core), quota_recovery::history_size(core));
     let position = position(core).await;
     let (leader, leaderless_milliseconds) = core.status.leader_or_time_without(core.now());
     activity.leader = MemberId::to_wire(leader);
@@ -105,6 +106,7 @@ pub async fn own(core: &Core) -> MemberReport {
         outlook: Some(core.records.outlook.report_with_pauses(kvorum_telemetry::unix_now())),
         largest_prefixes,
         has_reliable_prefixes: true,
+        history_size,
         keys: core.reader.statistics().keys,
         compact_revision: core.reader.compact_revision().max(0),
         has_auto_compaction: core.config.store.has_auto_compaction(),

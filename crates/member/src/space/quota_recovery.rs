@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
-use kvorum_api::kvorumpb::{PrefixShare, reserve};
+use kvorum_api::kvorumpb::{HistorySize, PrefixShare, reserve};
 use kvorum_store::{PrefixUse, SpaceUse};
 use kvorum_telemetry::outlook::reserves;
 
@@ -24,6 +24,12 @@ const DISARM_BELOW_PERCENT: u64 = 90;
 
 /// How long the search for the largest prefixes may take.
 const PREFIXES_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The size of the history is estimated from this many records, for a standard error below 1.6 % of the store.
+const HISTORY_GRAINS: u64 = 1_024;
+
+/// How long that estimate may take. It needs milliseconds, unless the disk or a large entry holds it up.
+const HISTORY_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// Checks the alarms and the free space every second, until the task is dropped.
 pub async fn run(core: &Arc<Core>) {
@@ -109,6 +115,14 @@ fn has_room(in_use_bytes: u64, refused_bytes: u64, quota_bytes: Option<u64>) -> 
 /// The use of the quota, or of the index's memory, below which the alarm ends.
 pub fn disarming_limit(limit_bytes: u64) -> u64 {
     (u128::from(limit_bytes) * u128::from(DISARM_BELOW_PERCENT) / 100) as u64
+}
+
+/// What a compaction to the current revision would free, for `kvorumctl why`.
+pub async fn history_size(core: &Core) -> Option<HistorySize> {
+    let reader = core.reader.clone();
+    let estimate = tokio::task::spawn_blocking(move || reader.reclaimable(reader.record_bytes() / HISTORY_GRAINS));
+    let freed = tokio::time::timeout(HISTORY_TIME_MAX, estimate).await.ok()?.ok()?.ok()?.total();
+    Some(HistorySize { database_bytes: freed.database_bytes, index_bytes: freed.index_bytes })
 }
 
 /// The largest key prefixes, for `kvorumctl why`. Empty unless a quarter of the quota is used, the member warns that

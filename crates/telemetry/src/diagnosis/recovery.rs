@@ -15,8 +15,6 @@ use crate::findings::{Cause, Finding, Subject};
 /// The advice of other findings while [`Cluster::has_lost_majority`].
 pub const SEE_STEPS: &str = "Follow the steps of the finding lost-majority.";
 
-const RESTART_CLIENTS: &str = "After a recovery, restart the clients that watch or cache keys.";
-
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     Vec::from_iter(if cluster.has_lost_majority() { Some(lost_data(cluster)) } else { silent_majority(cluster) })
 }
@@ -48,7 +46,7 @@ fn lost_data(cluster: &Cluster) -> Finding {
         ended => format!("Start {ended} with --auto-repair. If a leader is elected now, you are done."),
     };
     let finding = Finding::critical(Cause::LostMajority, Subject::Cluster, sentences(&[&state, &prospect]));
-    finding.with_advice(steps(&[mount, &start, &recovery, RESTART_CLIENTS]))
+    finding.with_advice(steps(&[mount, &start, &recovery]))
 }
 
 fn silent_majority(cluster: &Cluster) -> Option<Finding> {
@@ -64,7 +62,6 @@ fn silent_majority(cluster: &Cluster) -> Option<Finding> {
     let steps = steps(&[
         "Make sure that they do not run anywhere on their old data.",
         &format!("Then, {}", recover_at(survivor)),
-        RESTART_CLIENTS,
     ]);
     let advice = format!("Only if {missing} cannot come back with the data: {steps}");
     Some(Finding::notice(Cause::LostMajority, Subject::Cluster, summary).with_advice(advice))

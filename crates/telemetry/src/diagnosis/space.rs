@@ -3,7 +3,7 @@
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_api::kvorumpb::reserve::Kind;
-use kvorum_api::kvorumpb::{MemberActivity, PrefixShare, Reserve};
+use kvorum_api::kvorumpb::{HistorySize, MemberActivity, PrefixShare, Reserve};
 use kvorum_base::units::count;
 
 use super::causers;
@@ -23,6 +23,13 @@ const HISTORY_PER_KEY: u64 = 10;
 /// A shorter one is reported from this share of the quota on.
 const HISTORY_PERCENT: i64 = 25;
 
+/// A stored revision takes at least this much, even without a key and a value.
+const REVISION_BYTES_MIN: u64 = 32;
+
+/// A compaction costs the operator all history. So it is the first advice only if it frees this share of a limit, and
+/// leaves that much room. An alarm ends with a tenth, and the rest is for the error of the estimate.
+const WORTHWHILE_PERCENT: i64 = 15;
+
 pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let mut found = Vec::from_iter(no_space(cluster));
     found.extend(cluster.answering().filter_map(|member| low_quota(cluster, member)));
@@ -37,13 +44,46 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
 fn low_quota(cluster: &Cluster, member: &Member) -> Option<Finding> {
     let quota = quota(member)?;
     let finding = reserves::finding(&quota, member.subject(), &member.name, largest_prefixes(cluster, Some(member)))?;
-    if !member.report.reclaims_history || quota.detail == reserves::LIMITED_BY_MEMORY {
+    if quota.detail == reserves::LIMITED_BY_MEMORY {
         return Some(finding);
     }
-    Some(finding.with_evidence(" These are live data, which --auto-reclaim cannot free.").with_advice(
-        "Delete keys that are not needed, or raise --quota-backend-bytes on all members. `kvorumctl top` shows who \
-         writes.",
+
+    if member.report.reclaims_history {
+        return Some(finding.with_evidence(" These are live data, which --auto-reclaim cannot free.").with_advice(
+            "Delete keys that are not needed, or raise --quota-backend-bytes on all members. `kvorumctl top` shows who \
+             writes.",
+        ));
+    }
+
+    let history = history_size(cluster).map(|history| signed(history.database_bytes));
+    let Some(little) = history.filter(|history| *history < quota.used / 100 * WORTHWHILE_PERCENT) else {
+        return Some(finding);
+    };
+    Some(finding.with_evidence(&format!(" A compaction alone would free only {}.", bytes(little))).with_advice(
+        "Delete keys that are not needed and then compact, or raise --quota-backend-bytes on all members. `kvorumctl \
+         top` shows who writes.",
     ))
+}
+
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
+}
+
+/// All members have the same history, so any estimate will do. The smallest promises the least.
+fn history_size(cluster: &Cluster) -> Option<HistorySize> {
+    let estimates = cluster.answering().filter_map(|member| member.report.history_size);
+    estimates.min_by_key(|history| (history.database_bytes, history.index_bytes))
+}
+
+/// Whether a compaction to the current revision would end the alarm of this member.
+fn is_compaction_enough(member: &Member, history: HistorySize) -> bool {
+    let quota = quota(member).map(|quota| (quota.used, quota.limit, signed(history.database_bytes)));
+    let index = full_index(member).map(|index| (index.used, index.limit, signed(history.index_bytes)));
+    let share = |limit: i64| limit / 100 * WORTHWHILE_PERCENT;
+
+    let mut limits = quota.into_iter().chain(index);
+    limits.clone().any(|(_, limit, freed)| freed >= share(limit))
+        && limits.all(|(used, limit, freed)| used.saturating_sub(freed) <= limit - share(limit))
 }
 
 /// All members have the same keys, so the sample of another one will do.
@@ -92,8 +132,7 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
     let is_quota_full = cluster.member(id).and_then(quota).is_some_and(|quota| is_nearly_full(&quota));
     let id = smallest.filter(|_| !is_quota_full).unwrap_or(id);
     let member = cluster.answering().find(|member| member.id == id);
-    let is_history =
-        cluster.answering().any(|member| !member.report.is_partial && kept_revisions(member) / 2 > member.report.keys);
+    let is_history = member.zip(history_size(cluster)).is_some_and(|(member, size)| is_compaction_enough(member, size));
     let others: Vec<String> = full.iter().filter(|other| **other != id).map(|other| cluster.name(*other)).collect();
 
     let index = member.and_then(full_index);
@@ -112,7 +151,7 @@ fn no_space(cluster: &Cluster) -> Option<Finding> {
     let revision = cluster.answering().map(|member| member.activity.revision).max().unwrap_or_default();
     let remedy = if is_history {
         format!(
-            "Most revisions are history: run `kvorumctl compaction {revision}`, and the alarm ends by itself. \
+            "Old revisions take that room: run `kvorumctl compaction {revision}`, and the alarm ends by itself. \
              --auto-compaction-retention does that regularly. If it is not enough, delete what is not needed and \
              compact again."
         )
@@ -169,19 +208,26 @@ fn free_space(cluster: &Cluster) -> Option<Finding> {
 fn endless_history(cluster: &Cluster) -> Option<Finding> {
     let member = cluster.answering().filter(|own| !own.report.is_partial).max_by_key(|own| own.activity.revision)?;
     let keys = member.report.keys;
-    let revisions = kept_revisions(member);
+    // After a restore, the numbers of revisions have a gap, and only the bytes tell how many there can be.
+    let history = history_size(cluster).map(|history| history.database_bytes);
+    let revisions = kept_revisions(member).min(history.map_or(u64::MAX, |bytes| bytes / REVISION_BYTES_MIN));
+    let is_mostly_live = history.is_some_and(|bytes| bytes < member.activity.db_size_in_use.unsigned_abs() / 2);
     let is_automatic = cluster.answering().any(|member| member.report.has_auto_compaction);
     let was_compacted = member.report.compact_revision > 0;
     // A program that compacts, as Kubernetes does, may keep many revisions.
     let is_long = revisions >= HISTORY_REVISIONS_MIN * if was_compacted { 20 } else { 1 };
     let is_large = !was_compacted && member.percent_of_quota().is_some_and(|percent| percent >= HISTORY_PERCENT);
-    if is_automatic || !(is_long || is_large) || revisions / HISTORY_PER_KEY < keys.max(1) {
+    if is_automatic || is_mostly_live || !(is_long || is_large) || revisions / HISTORY_PER_KEY < keys.max(1) {
         return None;
     }
+
+    let amount = match history.filter(|_| revisions < kept_revisions(member)) {
+        Some(history) => format!("{} of old revisions", bytes(signed(history))),
+        None => format!("{} revisions", count(revisions)),
+    };
     let summary = format!(
-        "The history {}: {} revisions are kept for {} {}, in {}{}. It grows until the quota is reached.",
+        "The history {}: {amount} are kept for {} {}, in {}{}. It grows until the quota is reached.",
         if was_compacted { "was not compacted for long" } else { "was never compacted" },
-        count(revisions),
         count(keys),
         if keys == 1 { "key" } else { "keys" },
         bytes(member.activity.db_size_in_use),

@@ -622,22 +622,51 @@ fn a_throttled_processor_and_a_clock_that_is_far_off() {
 
 #[test]
 fn a_smaller_quota_is_raised_first_and_history_is_compacted_before_keys_are_deleted() {
-    let advice = |keys, quota| {
+    let advice = |history_bytes, quota| {
         let mut found = findings_after(|reports| {
-            reports[2].keys = keys;
+            reports[2].keys = 1;
+            reports[2].history_size = history_of(history_bytes);
             let member = activity(&mut reports[2]);
             member.revision = 84;
-            member.db_size_quota = quota;
+            (member.db_size_in_use, member.db_size_quota) = (quota, quota);
             member.alarms = vec![AlarmMember { member_id: 3, alarm: AlarmType::Nospace.into() }];
         });
         found.remove(0).advice
     };
-    let history = advice(1, 8_000_000);
-    let data = advice(80, 2_000_000_000);
+    let history = advice(6_000_000, 8_000_000);
     let raise = "Raise --quota-backend-bytes on m3: its quota of 8.0 MB is smaller than that of m2 (2.0 GB)";
     assert!(history.starts_with(raise), "{history}");
-    assert!(history.contains("Most revisions are history: run `kvorumctl compaction 84`"), "{history}");
-    assert!(data.starts_with("Delete") && !data.contains("smaller"), "{data}");
+    assert!(history.contains("Old revisions take that room: run `kvorumctl compaction 84`"), "{history}");
+
+    // Most revisions are history here too, but they are small.
+    for history_bytes in [0, 100_000_000] {
+        let data = advice(history_bytes, 2_000_000_000);
+        assert!(data.starts_with("Delete") && !data.contains("smaller"), "{data}");
+    }
+}
+
+fn history_of(database_bytes: u64) -> Option<kvorum_api::kvorumpb::HistorySize> {
+    Some(kvorum_api::kvorumpb::HistorySize { database_bytes, index_bytes: 0 })
+}
+
+#[test]
+fn a_compaction_is_advised_for_the_bytes_of_the_history_and_not_for_the_numbers_of_its_revisions() {
+    let found = |revision, in_use, history_bytes| {
+        findings_after(|reports| {
+            reports[0].keys = 30;
+            reports[0].history_size = history_of(history_bytes);
+            let member = activity(&mut reports[0]);
+            (member.revision, member.db_size_in_use) = (revision, in_use);
+        })
+    };
+    assert_eq!(found(1 << 41, 20_000, 15_000), [], "a restore has skipped the revisions");
+    assert_eq!(found(500_000, 900_000_000, 30_000_000), []);
+    expect(&found(500_000, 40_000_000, 30_000_000), "history-not-compacted", &["500,000 revisions"]);
+    expect(&found(1 << 41, 40_000_000, 30_000_000), "history-not-compacted", &["30 MB of old revisions"]);
+
+    let live = found(100, 1_700_000_000, 1_000);
+    expect(&live, "database-nearly-full", &["would free only 1.0 kB"]);
+    assert!(live[0].advice.starts_with("Delete"), "{live:?}");
 }
 
 #[test]

@@ -125,13 +125,14 @@ pub fn entry(cause: Cause) -> Entry {
                         LeaderChanges, LaggingMember, LateFollower, RecentNoLeader, RecentDiskStall]),
         DamagedDatabase => row("A member has found [damage in its database](../problems/damaged-database.md). It \
             refuses clients, but still votes.",
-            "Check that disk. With --auto-repair the member repairs itself, and its log says what it waits for; \
-             otherwise restart it with that flag. If it is the only member, restore a backup, or see `kvorumutl \
-             verify --help`.")
+            "Check that disk. With --auto-repair the member repairs itself, and its log says what it waits for. \
+             Otherwise restart it with that flag, but only while the other members have a quorum without it. If it is \
+             the only member, restore a backup, or see `kvorumutl verify --help`.")
             .explains(&[FailingRequests, LeaderChanges]),
         NoChecksums => row("A member's database was created by a release before 0.2, and has [no \
             checksums](../problems/damaged-database.md#databases-without-checksums).",
-            "Once you no longer need to go back to a release before 0.2, run `kvorumctl defrag` for the member."),
+            "A member of release 0.5 or later adds them by itself, once another member has confirmed its keys. It \
+             needs disk space for a copy of the database. If this lasts, its log says why."),
         StalledDisk => row("A write to the log, or a commit of the database, does not end.",
             "Look at that disk: `dmesg`, `iostat -x 1`, a frozen file system, or a volume that has lost its \
              connection. The member continues by itself when the disk answers.").explains(OF_DELAYS),
@@ -227,7 +228,7 @@ pub fn entry(cause: Cause) -> Entry {
              inside the data directory or --wal-dir."),
         DiskTooSmall => row("The disk is smaller than the quota, or has no room for the copy that a defragmentation \
             makes.",
-            "Enlarge the disk, or lower --quota-backend-bytes."),
+            "Enlarge the disk, or lower --quota-backend-bytes. A quota below the size of the data stops all writes."),
         MemoryNearlyFull => row("The member is running out of memory.",
             "Allow more memory, or move other programs away. The member needs less after a compaction, and with a \
              lower --value-budget-bytes."),
@@ -263,8 +264,8 @@ pub fn entry(cause: Cause) -> Entry {
             "Free space on the disk of --audit-log. The log line \"cannot write the audit file\" has the error.")
             .explains(&[FailingRequests]),
         ArchiveLags => row("The leader [has not archived](../problems/archive-lags.md) recent changes.",
-            "Repair the store of --archive, or the access to it; under systemd, a folder needs ReadWritePaths=. The \
-             archive then catches up by itself.")
+            "Repair the store of --archive, or the access to it. A folder's volume must be mounted, and under systemd \
+             the folder needs ReadWritePaths=. The archive then catches up by itself.")
             .explains(&[ArchiveNotWritten, RecentArchiveFailures]).cluster_wide(),
         ArchiveNotWritten => row("A follower finds that its archive lacks recent changes.",
             "Only the leader writes the archive. Run Kvorum with the same --archive on all members. A folder must be \
