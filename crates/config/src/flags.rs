@@ -316,6 +316,7 @@ flags! {
         /// quarter of what the memory limit of the process has above 256 MiB.
         VALUE_BUDGET_BYTES: Unsigned = "value-budget-bytes", default "2147483648";
         /// Time between two scrubs, which read the whole database from the disk and verify its checksums (0: never).
+        /// The member compares its keys with the other members' at the same interval.
         SCRUB_INTERVAL: Duration = "scrub-interval", default "24h";
         /// Size of one file of the write-ahead log, in bytes.
         WAL_SEGMENT_BYTES: Unsigned = "wal-segment-bytes", default "64000000";

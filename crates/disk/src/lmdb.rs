@@ -21,6 +21,7 @@
 mod blocks;
 mod checksums;
 mod damage;
+mod doubts;
 mod exchange;
 mod finding;
 mod folders;

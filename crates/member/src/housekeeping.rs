@@ -1,8 +1,9 @@
 //! The background tasks of a member that use the network. They share one thread, which ends when the member stops.
 //!
 //! Every member publishes its name and URLs to the cluster, checks that it runs on the right data, disarms its NOSPACE
-//! alarm once there is space, does its part in a repair, and samples counters for `kvorumctl why`. The leader also
-//! maintains the cluster version, completes a downgrade, and checks the members for corruption.
+//! alarm once there is space, compares its keys with the others', does its part in a repair, and samples counters for
+//! `kvorumctl why`. The leader also maintains the cluster version, completes a downgrade, and checks the members for
+//! corruption.
 
 pub mod required_auth;
 
@@ -26,10 +27,11 @@ use crate::diagnosis::diagnostics;
 use crate::housekeeping::required_auth::RequiredAuth;
 use crate::integrity::corruption::{Checks, CoreView};
 use crate::integrity::repair::{self, RepairFiles};
-use crate::integrity::replay_check;
+use crate::integrity::{replay_check, self_check};
 use crate::recovery::lost_majority;
 use crate::recovery::misplaced_data::MisplacedDataCheck;
 use crate::replication::peer_bridge::PeerBridge;
+use crate::space::defragmentation::Defragmentation;
 use crate::space::quota_recheck;
 use crate::space::quota_recovery;
 
@@ -65,7 +67,7 @@ impl Housekeeping {
     /// `serve` opens the client ports. It is called once the member has caught up with the cluster, the member list has
     /// its name and URLs, no other member contradicts its data, and its repair is complete. It is `None` if the member
     /// serves already.
-    pub fn run(self, serve: Option<Box<dyn FnOnce() + Send>>) {
+    pub fn run(self, serve: Option<Box<dyn FnOnce() + Send>>, defragmentation: &Defragmentation) {
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => return self.core.fail(format!("cannot start the housekeeping thread: {error}")),
@@ -76,6 +78,7 @@ impl Housekeeping {
             tokio::select! {
                 _ = stop.wait_for(|stopping| *stopping) => {}
                 () = self.work(serve) => {}
+                never = self_check::run(&self.core, &self.dialer, defragmentation) => match never {},
             }
         });
         runtime.shutdown_background();
@@ -122,6 +125,7 @@ impl Housekeeping {
         if !self.misplaced_data.wait_until_expected_here().await {
             return false;
         }
+        self_check::before_serving(&self.core, &self.dialer).await;
 
         // As a learner, a repaired member would fail most calls of the clients that knew it as a voter.
         tokio::select! {

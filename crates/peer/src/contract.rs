@@ -106,11 +106,15 @@ pub struct HashKvQuestion {
     /// compute a new hash. etcd ignores this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub of_compaction: bool,
+    /// The peer's hash has differed from the majority's. A peer that can withdraw by itself gives no hash, and compares
+    /// its data instead. etcd and releases before 0.5 ignore this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspected: bool,
 }
 
 impl HashKvQuestion {
     pub fn at(revision: i64) -> Self {
-        Self { revision, of_compaction: false }
+        Self { revision, of_compaction: false, is_suspected: false }
     }
 }
 
@@ -186,6 +190,9 @@ pub const HASH_COMPACTED: &str = "mvcc: required revision has been compacted";
 /// etcd's error text for a request to hash a future revision.
 pub const HASH_FUTURE: &str = "mvcc: required revision is a future revision";
 
+/// The answer of a suspected member that compares its data with the others', and withdraws if they differ.
+pub const HASH_CHECKS_ITSELF: &str = "this member compares its data itself";
+
 /// Why a member has no hash for a revision.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HashRefusal {
@@ -193,6 +200,8 @@ pub enum HashRefusal {
     Compacted,
     #[error("{HASH_FUTURE}")]
     FutureRevision,
+    #[error("{HASH_CHECKS_ITSELF}")]
+    ChecksItself,
     #[error("{0}")]
     Other(String),
 }

@@ -28,7 +28,7 @@ use prost::Message as _;
 
 use super::answers::{self, HashKvJson, LeaseNumbers};
 use super::contract::HashKvQuestion;
-use super::contract::{HASH_COMPACTED, HASH_FUTURE, LeaseRefusal};
+use super::contract::{HASH_CHECKS_ITSELF, HASH_COMPACTED, HASH_FUTURE, LeaseRefusal};
 use super::dialer::{Dialer, uses_tls};
 use super::http_client::{collect, request};
 use super::identity::{
@@ -78,6 +78,8 @@ pub enum HashUnanswered {
     Compacted,
     #[error("{HASH_FUTURE}")]
     FutureRevision,
+    #[error("{HASH_CHECKS_ITSELF}")]
+    ChecksItself,
     #[error("{CLUSTER_ID_MISMATCH}")]
     ClusterIdMismatch,
     #[error(transparent)]
@@ -252,7 +254,7 @@ pub async fn hash_kv(
     question: HashKvQuestion,
     deadline: Duration,
 ) -> Result<HashKvResponse, HashUnanswered> {
-    let body = serde_json::to_vec(&question).expect("a number and a flag always serialize");
+    let body = serde_json::to_vec(&question).expect("a number and flags always serialize");
     let mut peer_request = PeerRequest { body: body.into(), ..PeerRequest::get(answers::HASH_KV) };
     peer_request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     peer_request.headers.insert(CLUSTER_ID, identity::hex_value(cluster_id));
@@ -263,6 +265,7 @@ pub async fn hash_kv(
         StatusCode::OK => {}
         StatusCode::BAD_REQUEST if text.contains(HASH_COMPACTED) => return Err(HashUnanswered::Compacted),
         StatusCode::BAD_REQUEST if text.contains(HASH_FUTURE) => return Err(HashUnanswered::FutureRevision),
+        StatusCode::BAD_REQUEST if text.contains(HASH_CHECKS_ITSELF) => return Err(HashUnanswered::ChecksItself),
         StatusCode::PRECONDITION_FAILED if text.contains(CLUSTER_ID_MISMATCH) => {
             return Err(HashUnanswered::ClusterIdMismatch);
         }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_base::golang::printable;
 use kvorum_disk::directory::{MemberPaths, aside};
-use kvorum_disk::{DiskError, Marker, MemberFiles};
+use kvorum_disk::{DiskError, LmdbBackend, Marker, MemberFiles};
 
 use super::directory::required;
 use super::{check_exists, to_failure};
@@ -15,15 +15,17 @@ const DATA_DIRECTORY: Flag = Flag::text("data-dir", "data directory of the membe
 const WAL_DIRECTORY: Flag = Flag::text("wal-dir", "its log directory, if it was started with --wal-dir");
 
 const BEFORE_REPAIR: &str = "before-repair";
+const UNCONFIRMED: &str = "unconfirmed";
 const MARKERS: [Marker; 3] = [Marker::Archived, Marker::ClusterExists, Marker::Repair];
 
 pub(super) const COMMAND: Command = Command {
     name: "discard",
-    operands: "<before-repair|archived|cluster-exists|repair>",
+    operands: "<before-repair|archived|cluster-exists|repair|unconfirmed>",
     about: "Delete what a repair has left, or a marker file, where there is no `rm`",
     long: "Delete files from a data directory when the member's log or `kvorumctl why` tells you to. before-repair\n\
            means all directories before-repair-TIME, with the old data that repairs and recoveries have kept. The\n\
-           other names are marker files. The command never touches the member's current database or log.",
+           other names are marker files. With unconfirmed, you vouch for the member's keys.\n\
+           The command never touches the member's current database or log.",
     examples: &[("Free the space after a repair", "kvorumutl discard before-repair --data-dir data")],
     flags: &[DATA_DIRECTORY, WAL_DIRECTORY],
     action: Action::Run(discard),
@@ -37,11 +39,13 @@ fn discard(parsed: &Parsed) -> Result<String, Failure> {
 
     let is_named = |name: &str| matches!(&parsed.operands[..], [operand] if operand.as_bytes() == name.as_bytes());
     let deleted = match MARKERS.into_iter().find(|marker| is_named(marker.name())) {
-        Some(marker) => delete_marker(&files, marker),
-        None if is_named(BEFORE_REPAIR) => delete_old_data(&files.places),
+        Some(marker) => delete_marker(&files, marker).map_err(|error| to_failure(&error))?,
+        None if is_named(BEFORE_REPAIR) => delete_old_data(&files.places).map_err(|error| to_failure(&error))?,
+        None if is_named(UNCONFIRMED) => {
+            LmdbBackend::discard_doubts(&files.places.backend()).map_err(|error| to_failure(&error))?
+        }
         None => return Err(Failure::usage(format!("name what to delete: {}", COMMAND.operands))),
     };
-    let deleted = deleted.map_err(|error| to_failure(&error))?;
     if deleted.is_empty() {
         return Ok("Nothing to delete\n".to_owned());
     }

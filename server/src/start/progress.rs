@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kvorum_member::core::Core;
 use kvorum_member::integrity::repair;
-use kvorum_member::integrity::replay_check;
+use kvorum_member::integrity::{replay_check, self_check};
 use kvorum_replica::stalls::Stuck;
 use kvorum_telemetry::progress::{self, Tasks};
 use tokio::sync::watch;
@@ -98,6 +98,8 @@ impl Activity {
             Self::waiting(&core.reason_for_no_leader())
         } else if replay_check::is_unconfirmed(core) {
             Self::waiting(&format!("{}; it has applied {applied} log entries", replay_check::UNCONFIRMED_TEXT))
+        } else if self_check::is_pending(core) {
+            Self::waiting(self_check::PENDING_TEXT)
         } else if repair::awaits_promotion(core) {
             Self::waiting(&format!("its repair ends when it votes again; it has applied {applied} log entries"))
         } else {

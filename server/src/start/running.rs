@@ -174,7 +174,8 @@ impl Running {
         client_port: Option<PendingClientPort>,
     ) -> Result<(), StartError> {
         let serve = client_port.map(|port| -> Box<dyn FnOnce() + Send> { Box::new(|| port.start_serving()) });
-        self.start_thread("housekeeping", move |_| housekeeping.run(serve))
+        let resources = Arc::clone(&self.resources);
+        self.start_thread("housekeeping", move |_| housekeeping.run(serve, &resources.defragmentation))
     }
 
     fn start_thread(&mut self, name: &str, body: impl FnOnce(&Core) + Send + 'static) -> Result<(), StartError> {

@@ -111,6 +111,12 @@ pub fn examine_own(config: &Config, settings: &Settings, tasks: &Tasks) -> Resul
         _ => Fault::refusal(error),
     })?;
 
+    // Without a repair, an outvoted member starts: it votes, and compares its keys again before it serves.
+    let outvoted = backend.live.as_ref().and_then(|live| live.outvoted());
+    if let Some(damage) = outvoted.filter(|_| config.cluster.auto_repair && !settings.flags.is_forced) {
+        return Err(Fault::Database(damage.to_string()));
+    }
+
     let mut unopened = None;
     let judged = judge_own(config, settings, &backend, |applied| {
         let (log, inspected) =

@@ -33,6 +33,8 @@ pub enum Flaw {
     Incomplete,
     /// LMDB or the disk reported this error.
     Unreadable(String),
+    /// Two other members agree on their keys, and this database has other keys.
+    Outvoted,
 }
 
 impl Flaw {
@@ -57,6 +59,7 @@ impl fmt::Display for Flaw {
             Self::Names => write!(formatter, "the list of buckets and their checksums is invalid"),
             Self::Incomplete => write!(formatter, "it has only a part of the data that were copied into it"),
             Self::Unreadable(error) => write!(formatter, "it cannot be read ({error})"),
+            Self::Outvoted => write!(formatter, "its keys differ from those on which other members agree"),
         }
     }
 }

@@ -45,11 +45,19 @@ const RECEIVED_MARK: &str = "received";
 /// conversion. Once etcd's database has its final name, the environment is obsolete.
 const GIVEN_BACK_MARK: &str = "given-back";
 
+/// Marker file in an environment whose checksums prove nothing yet, because they were computed from etcd's database. It
+/// exists until another member has confirmed the keys.
+pub(super) const UNCONFIRMED_MARK: &str = "unconfirmed";
+
+/// Marker file in an environment whose keys differ from those on which other members agree.
+pub(super) const OUTVOTED_MARK: &str = "outvoted";
+
 pub(super) const LOCK_FILE: &str = "lock.mdb";
 
 /// All files that Kvorum puts into an environment's folder, in the order of their removal. A folder without `DATA_FILE`
 /// is not an environment.
-const OWN_FILES: [&str; 5] = [DATA_FILE, LOCK_FILE, TAKEN_OVER_MARK, RECEIVED_MARK, GIVEN_BACK_MARK];
+const OWN_FILES: [&str; 7] =
+    [DATA_FILE, LOCK_FILE, TAKEN_OVER_MARK, RECEIVED_MARK, GIVEN_BACK_MARK, UNCONFIRMED_MARK, OUTVOTED_MARK];
 
 /// The files of a live environment.
 pub struct LiveDatabase {
@@ -281,6 +289,7 @@ impl LmdbBackend {
             generation.repeat_commit()?;
             // This is the last reference, so dropping it closes the environment.
             drop(generation);
+            write_mark(&temporary, UNCONFIRMED_MARK)?;
             Ok(write_mark(&temporary, TAKEN_OVER_MARK)?)
         });
         if let Err(error) = built {
@@ -385,14 +394,14 @@ impl GivenBackBackend<'_> {
     }
 }
 
-fn write_mark(folder: &Path, name: &str) -> Result<(), BackendError> {
+pub(super) fn write_mark(folder: &Path, name: &str) -> Result<(), BackendError> {
     let path = folder.join(name);
     let file = RealFileSystem.open(&path, OpenMode::CreateEmpty).map_err(|cause| failed("create", &path, cause))?;
     file.sync_all().map_err(|cause| failed("sync", &path, cause))?;
     RealFileSystem.sync_directory(folder).map_err(|cause| failed("sync", folder, cause))
 }
 
-fn remove_mark(folder: &Path, name: &str) -> Result<(), BackendError> {
+pub(super) fn remove_mark(folder: &Path, name: &str) -> Result<(), BackendError> {
     let path = folder.join(name);
     match RealFileSystem.remove_file(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -10,12 +10,12 @@
 //! changes that could grow.
 //!
 //! The caller decides on the timing. It calls [`Shrink::step`] until everything is copied, with pauses and an
-//! occasional [`Shrink::write_out`], then [`Shrink::sync`], and finally, with no commit running, [`Shrink::seal`] and
-//! [`LmdbBackend::switch`]. Until the switch the copy has no effect: after a crash, the next start removes its folder.
-//! Nothing here starts a thread or sleeps.
+//! occasional [`Shrink::write_out`], then [`Shrink::sync`] and [`Shrink::verify`], and finally, with no commit running,
+//! [`Shrink::seal`] and [`LmdbBackend::switch`]. Until the switch the copy has no effect: after a crash, the next start
+//! removes its folder. Nothing here starts a thread or sleeps.
 
 use std::fs::File;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ use super::generations::PreparedGeneration;
 use super::long_keys::stored_key;
 use super::mapped_pages::{MappedRange, release_appended};
 use super::trees::Writing;
-use super::{DATA_FILE, Generation, LmdbBackend, LmdbOptions};
+use super::{DATA_FILE, Generation, LmdbBackend, LmdbOptions, Scrubbed};
 use crate::file::{RealFileSystem, available_bytes, write_out};
 use crate::format::DataFormat;
 use crate::{DiskError, FileSystem};
@@ -122,6 +122,9 @@ impl Mirror {
                 progress.appended_bytes += value.len() as u64;
             }
         }
+
+        // As with any commit, a scrub of the copy must not begin meanwhile.
+        let _no_scrub = self.target.failure.lock();
         if progress.failure.is_none()
             && let Err(error) = self.write(&progress.position, batch)
         {
@@ -330,6 +333,12 @@ impl Shrink {
         environment.force_sync().map_err(|error| self.mirror.target.error("sync", error))
     }
 
+    /// Reads the complete copy back from the disk, while commits continue. Without that, damage in the copy would show
+    /// only when its source is gone. `pace` is as for [`Generation::scrub`].
+    pub fn verify(&self, pace: &dyn Fn(u64) -> ControlFlow<()>) -> Result<Scrubbed, BackendError> {
+        self.mirror.target.scrub(pace)
+    }
+
     /// Prepares the copy to replace the live environment: compares the copy with the source, makes it durable, and
     /// enables syncs for its future commits. Call this when everything is copied. No commit may run from this call
     /// until the switch.
@@ -347,6 +356,7 @@ impl Shrink {
         }
 
         mirror.compare()?;
+        mirror.source.pass_doubts_to(&mirror.target)?;
         mirror.target.repeat_commit()?;
         if !options.unsafe_no_fsync {
             enable_sync(&mirror.target)?;

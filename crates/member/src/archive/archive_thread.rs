@@ -26,7 +26,7 @@ use crate::archive::archive_folder::ThreadedFolder;
 use crate::core::archive_clock::ArchiveClock;
 use crate::core::archive_tap::{ArchiveTap, LAG_MAX};
 use crate::core::{Core, Waiter};
-use crate::integrity::replay_check;
+use crate::integrity::{replay_check, self_check};
 
 /// How long a stop waits for the archive to catch up. A stop flushes twice: before it transfers leadership, and after
 /// the last entry is applied.
@@ -144,7 +144,8 @@ impl Member for ArchivedMember {
     }
 
     fn leading_term(&self) -> Option<Term> {
-        let core = self.core.upgrade().filter(|core| !replay_check::is_unconfirmed(core))?;
+        let core =
+            self.core.upgrade().filter(|core| !replay_check::is_unconfirmed(core) && !self_check::is_pending(core))?;
         (core.leader() == Some(core.config.member_id)).then(|| core.term())
     }
 

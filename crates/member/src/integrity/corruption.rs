@@ -2,7 +2,8 @@
 //! (`server/etcdserver/corrupt.go`), with its rules for which member to blame.
 //!
 //! A restarting member compares itself with the other members before it serves ([`check_at_start`]). The leader
-//! periodically compares all data, and the hashes that members computed while compacting ([`Checks`]).
+//! periodically compares all data, and the hashes that members computed while compacting ([`Checks`]). A fourth
+//! comparison is our own: with [`compare_with_peers`], a member judges only itself, and raises no alarm.
 //!
 //! A false CORRUPT alarm stops a healthy cluster. So hashes are ignored if they may differ between healthy members
 //! ([`HashKv::is_comparable`]), and a member is blamed only if a second comparison, which asks all members again, finds
@@ -68,6 +69,8 @@ pub trait View {
     fn linearize_peers(&self) -> impl Future<Output = BTreeSet<MemberId>>;
     /// Raises the CORRUPT alarm for a member; 0 means the whole cluster.
     fn raise(&self, member_id: MemberId) -> impl Future<Output = ()>;
+    /// Makes this member compare its data with its peers' soon, and withdraw if it is outvoted.
+    fn suspect_self(&self);
 }
 
 /// A member's hash, or the reason why there is none.
@@ -166,16 +169,52 @@ pub enum Comparison {
     Equal,
     /// At least one peer provably has others, and none has the same.
     Different,
+    /// Like `Different`, and two voters agree with each other. So this member is the one with wrong data.
+    Outvoted,
     Unknown,
+}
+
+/// The outcome of asking all peers once.
+enum Round {
+    Equal,
+    /// No peer has the same data. These peers provably have others.
+    Dissent(Vec<(Member, PeerHash)>),
 }
 
 /// Compares this member's data with those of its peers. Two members do not get the same damage independently, so one
 /// that agrees is enough. As for an alarm, a difference counts only if a second comparison finds it too.
 pub async fn compare_with_peers<V: View>(view: &V) -> Comparison {
-    match compare_once(view).await {
-        Comparison::Different => compare_once(view).await,
-        outcome => outcome,
+    let mut round = compare_once(view).await;
+    if matches!(&round, Round::Dissent(dissenters) if !dissenters.is_empty()) {
+        round = compare_once(view).await;
     }
+
+    match round {
+        Round::Equal => Comparison::Equal,
+        Round::Dissent(dissenters) if dissenters.is_empty() => Comparison::Unknown,
+        Round::Dissent(dissenters) if have_two_voters_alike(view, &dissenters).await => Comparison::Outvoted,
+        Round::Dissent(_) => Comparison::Different,
+    }
+}
+
+/// Whether another voter has the same hash as the voter that answered at the lowest revision, which all have reached. A
+/// learner does not count, because it may have just received its data from that voter.
+async fn have_two_voters_alike<V: View>(view: &V, dissenters: &[(Member, PeerHash)]) -> bool {
+    let mut voters: Vec<_> = dissenters.iter().filter(|(member, _)| !member.is_learner).collect();
+    voters.sort_by_key(|(_, answer)| answer.revision);
+    let Some(((_, first), others)) = voters.split_first() else { return false };
+
+    for (member, answer) in others {
+        let answer = match answer.revision == first.revision {
+            true => Ok(*answer),
+            false => view.peer_hash(member, HashKvQuestion::at(first.revision)).await,
+        };
+        let compacted = |answer: &PeerHash| answer.compact_revision.max(0);
+        if answer.is_ok_and(|answer| answer.hash == first.hash && compacted(&answer) == compacted(first)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Like [`compare_with_peers`], but tries again without a result, because a compaction in between spoils an attempt.
@@ -192,33 +231,36 @@ pub async fn compare_with_retries<V: View>(view: &V) -> Comparison {
 
 /// The peers hash between two linearizable reads, so their revision must lie between this member's revisions before
 /// and after. They hash up to their own revision, because they may have compacted a lower one.
-async fn compare_once<V: View>(view: &V) -> Comparison {
-    let Ok(before) = view.own_hash(0).await else { return Comparison::Unknown };
+async fn compare_once<V: View>(view: &V) -> Round {
+    let mut dissenters = Vec::new();
+    let Ok(before) = view.own_hash(0).await else { return Round::Dissent(dissenters) };
     let witnesses = view.linearize_peers().await;
     // A member without a name is new, and has not compared its own data yet.
-    let left_out = view.peers().into_iter().filter(|peer| peer.name.is_empty() || !witnesses.contains(&peer.id));
+    let peers = view.peers();
+    let left_out = peers.iter().filter(|peer| peer.name.is_empty() || !witnesses.contains(&peer.id));
     let answers = ask_all(view, HashKvQuestion::at(0), &left_out.map(|peer| peer.id).collect()).await;
     if view.linearize().await.is_err() {
-        return Comparison::Unknown;
+        return Round::Dissent(dissenters);
     }
 
-    let mut outcome = Comparison::Unknown;
-    for peer in answers.into_iter().filter_map(|answer| answer.result.ok()) {
+    for member in peers {
+        let answer = answers.iter().find(|answer| answer.member_id == member.id);
+        let Some(&Answer { result: Ok(peer), .. }) = answer else { continue };
         if !(before.revision..=view.revision()).contains(&peer.revision) {
-            outcome = Comparison::Different;
+            dissenters.push((member, peer));
             continue;
         }
 
         let own = if peer.revision == before.revision { Ok(before) } else { view.own_hash(peer.revision).await };
         let Some(own) = own.ok().filter(|own| peer.is_compacted_like(own)) else { continue };
         if own.hash == peer.hash {
-            return Comparison::Equal;
+            return Round::Equal;
         }
         if own.is_comparable {
-            outcome = Comparison::Different;
+            dissenters.push((member, peer));
         }
     }
-    outcome
+    Round::Dissent(dissenters)
 }
 
 /// The leader's periodic corruption checks.
@@ -404,8 +446,20 @@ impl<V: View> Checks<V> {
         }
     }
 
+    /// Raises the alarm, which stops all members, only for the suspects that cannot withdraw by themselves.
     async fn blame(&self, hash: &FinishedHash, suspects: BTreeSet<MemberId>) {
         for suspect in suspects {
+            if self.leaves_check_to(suspect, hash).await {
+                tracing::warn!(
+                    for_why = false,
+                    revision = hash.revision,
+                    member = describe(&self.view, suspect),
+                    "compaction hash mismatch; that member compares its data, and refuses clients if they still differ"
+                );
+                *self.latest_checked.lock() = hash.revision;
+                continue;
+            }
+
             tracing::error!(
                 for_why = false,
                 leader_id = %to_hex(self.view.member_id()),
@@ -420,10 +474,22 @@ impl<V: View> Checks<V> {
         }
     }
 
+    /// Asks a suspect to compare its data itself. Returns whether it does.
+    async fn leaves_check_to(&self, suspect: MemberId, hash: &FinishedHash) -> bool {
+        if suspect == self.view.member_id() {
+            self.view.suspect_self();
+            return true;
+        }
+
+        let Some(peer) = self.view.peers().into_iter().find(|peer| peer.id == suspect) else { return false };
+        let question = HashKvQuestion { revision: hash.revision, of_compaction: true, is_suspected: true };
+        self.view.peer_hash(&peer, question).await == Err(HashUnanswered::ChecksItself)
+    }
+
     /// Compares the hashes of one compaction, and adds the members that do not answer to `silent`. Returns `None` if
     /// there is no other member.
     async fn compare(&self, hash: &FinishedHash, silent: &mut BTreeSet<MemberId>) -> Option<Compared> {
-        let question = HashKvQuestion { revision: hash.revision, of_compaction: true };
+        let question = HashKvQuestion { revision: hash.revision, of_compaction: true, is_suspected: false };
         let answers = ask_all(&self.view, question, silent).await;
         let unanswered = answers.iter().filter(|answer| matches!(answer.result, Err(HashUnanswered::Unanswered(_))));
         silent.extend(unanswered.map(|answer| answer.member_id));

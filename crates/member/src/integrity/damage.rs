@@ -60,7 +60,7 @@ pub fn watch(core: &Core, backend: &LmdbBackend) {
 }
 
 /// Withdraws the member if the backend has found damage. Returns whether the member has withdrawn, now or earlier.
-fn withdraw_if_damaged(core: &Core) -> bool {
+pub(super) fn withdraw_if_damaged(core: &Core) -> bool {
     if let Some(damage) = core.files.database().and_then(|database| database.damage().cloned())
         && core.lifecycle.damage().is_none()
     {

@@ -60,7 +60,7 @@ pub async fn compare_until_confirmed(core: &Arc<Core>, dialer: &Dialer) {
     while is_unconfirmed(core) {
         match compare_with_peers(&view).await {
             Comparison::Equal => break,
-            Comparison::Different => {
+            Comparison::Different | Comparison::Outvoted => {
                 tracing::error!(error = REPLAYED_DIFFERENTLY, hint = REPLAYED_DIFFERENTLY_HINT, "{DIFFERING_TEXT}");
                 keep_handing_over(core).await;
             }

@@ -620,13 +620,17 @@ impl PeerAnswers for PeerBridge {
 
     fn hash_kv(
         &self,
-        HashKvQuestion { revision, of_compaction }: HashKvQuestion,
+        HashKvQuestion { revision, of_compaction, is_suspected }: HashKvQuestion,
     ) -> Answer<Result<HashKvResponse, HashRefusal>> {
         let core = self.core.upgrade();
         let bridge = self.weak_self.upgrade();
         Box::pin(async move {
             let refused = |error: EtcdError| HashRefusal::Other(error.text().to_owned());
             let (core, bridge) = core.zip(bridge).ok_or_else(|| refused(EtcdError::Stopped))?;
+            if is_suspected {
+                core.lifecycle.suspicion.notify_one();
+                return Err(HashRefusal::ChecksItself);
+            }
             let unconfirmed = replay_check::is_unconfirmed(&core).then_some(replay_check::UNCONFIRMED_TEXT);
             if let Some(text) = core.damage_text().or(unconfirmed) {
                 return Err(HashRefusal::Other(text.to_owned()));

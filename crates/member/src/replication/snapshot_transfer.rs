@@ -33,7 +33,7 @@ use tokio::sync::mpsc::error::TryRecvError;
 use self::spool::{DatabaseDisk, OutgoingCopy};
 use crate::core::Core;
 use crate::core::fatal::Fatal;
-use crate::integrity::replay_check;
+use crate::integrity::{replay_check, self_check};
 use crate::space::defragmentation;
 use crate::storage::database_copies::{self, CopyEvent};
 use crate::storage::growth::ReadFile;
@@ -90,7 +90,7 @@ impl Snapshots {
             limits: core.config.requests.copy_limits,
         };
         spool::check_retry(&disk, self.backend.generation().page_bytes(), &self.has_filled_disk)?;
-        if !self.backend.generation().format().has_checksums() {
+        if self_check::needs_confirmation(&self.backend.generation()) {
             donor_check::run(core, &self.dialer, message.recipient())?;
         }
 

@@ -5,6 +5,7 @@
 //! with pauses, so that reads, writes and commits have priority. It never holds a lock of the member for longer than
 //! one short fsync.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,18 +13,21 @@ use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_base::scheduling;
 use kvorum_disk::LmdbBackend;
 use kvorum_disk::format::DataFormat;
-use kvorum_disk::lmdb::{ReclaimStatus, RetiredGeneration, Shrink};
+use kvorum_disk::lmdb::{ReclaimStatus, RetiredGeneration, Scrubbed, Shrink};
 use kvorum_peer::Dialer;
 use kvorum_store::Backend;
 use kvorum_telemetry::progress::{Task, TaskKind};
 
 use crate::core::Core;
-use crate::integrity::corruption::{Comparison, CoreView, View as _, compare_with_retries};
+use crate::integrity::corruption::Comparison;
+use crate::integrity::self_check;
 use crate::limits::{
     FREED_PAUSE, FREED_SLICE_BYTES, FREED_TIMEOUT, SHRINK_PAUSE_MAX, SHRINK_PAUSE_MIN, SHRINK_SLICE_BYTES,
-    SHRINK_WRITE_BYTES,
+    SHRINK_WRITE_BYTES, URGENT_SCRUB_BYTES_PER_SECOND,
 };
 use crate::space::shared_job::SharedJob;
+
+const THREAD: &str = "database-shrink";
 
 /// Defragments the database when a client asks for it.
 pub struct Defragmentation {
@@ -66,7 +70,18 @@ impl Defragmentation {
             }
             done
         };
-        self.running.run("database-shrink", work).await
+        self.running.run(THREAD, work).await
+    }
+
+    /// Replaces a database that another member has just confirmed with a copy that has checksums. Sends no clients
+    /// away, because all members may do this at once.
+    pub async fn add_checksums(&self) -> Result<(), String> {
+        let (core, backend) = (Arc::clone(&self.core), Arc::clone(&self.backend));
+        let work = move || {
+            scheduling::prefer_others();
+            run(&core, &backend, DataFormat::Checksums)
+        };
+        self.running.run(THREAD, work).await
     }
 
     /// Waits until no defragmentation is running, during shutdown.
@@ -79,29 +94,15 @@ impl Defragmentation {
 /// record that is damaged already would get a valid checksum.
 fn target_format(core: &Arc<Core>, backend: &LmdbBackend, dialer: &Dialer) -> DataFormat {
     let format = backend.generation().format();
-    if format.has_checksums() {
-        return format;
-    }
-
-    let view = CoreView::new(core, dialer, core.config.request_timeout);
-    if core.lifecycle.block_on(is_confirmed_by_peer(&view)).unwrap_or(false) {
-        tracing::info!("adding checksums to the database; releases before 0.2 cannot open it afterwards");
-        return DataFormat::Checksums;
-    }
-
-    tracing::warn!(
-        "the database stays without checksums, because no other member has confirmed its hash; compare the members \
-         with `kvorumctl endpoint hashkv --cluster`, and defragment again"
-    );
-    format
-}
-
-/// Whether another member has the same data, or there is no other member.
-async fn is_confirmed_by_peer(view: &CoreView) -> bool {
-    view.peers().is_empty() || compare_with_retries(view).await == Comparison::Equal
+    let is_confirmed = || core.lifecycle.block_on(self_check::check(core, dialer)).ok() == Some(Comparison::Equal);
+    if format.has_checksums() || is_confirmed() { DataFormat::Checksums } else { format }
 }
 
 fn run(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat) -> Result<(), String> {
+    if format > backend.generation().format() {
+        tracing::info!("adding checksums to the database; releases before 0.2 cannot open it afterwards");
+    }
+
     let began = Instant::now();
     let before = backend.size_bytes();
     tracing::info!(
@@ -135,8 +136,8 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat) -> Result<()
     Ok(())
 }
 
-/// Copies the whole database and syncs the copy. Returns `None` if a snapshot from the leader has replaced the database
-/// meanwhile: the new database has no free pages.
+/// Copies the whole database, and syncs and verifies the copy. Returns `None` if a snapshot from the leader has
+/// replaced the database meanwhile: the new database has no free pages.
 fn copy(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat, task: &Task) -> Result<Option<Shrink>, String> {
     core.files.check().map_err(|loss| loss.to_string())?;
     let mut shrink = Shrink::begin_at_least(backend, format).map_err(|error| error.to_string())?;
@@ -164,12 +165,27 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat, task: &Task
             // Write the pages out before the sync, so that the sync has little to do: an fsync of the log may wait for
             // it.
             shrink.write_out().and_then(|()| shrink.sync()).map_err(|error| error.to_string())?;
+            verify(core, backend, &shrink, task)?;
             return Ok(Some(shrink));
         }
         // Pause only while the copy is clearly faster than the clients' writes. Otherwise it might never finish.
         if shrink.outruns_writes() {
             std::thread::sleep(pace.pause(began.elapsed(), core.sync_time()));
         }
+    }
+}
+
+/// Reads the copy back, at the pace of an urgent scrub.
+fn verify(core: &Core, backend: &LmdbBackend, shrink: &Shrink, task: &Task) -> Result<(), String> {
+    let pace = |bytes: u64| {
+        // Report each step, so that the task does not look stalled.
+        task.advance(1, backend.size_in_use_bytes());
+        let pause = Duration::from_secs_f64(bytes as f64 / URGENT_SCRUB_BYTES_PER_SECOND as f64);
+        if core.lifecycle.sleep(pause) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    };
+    match shrink.verify(&pace).map_err(|error| error.to_string())? {
+        Scrubbed::Intact => Ok(()),
+        Scrubbed::Cancelled => Err("this member is stopping".to_owned()),
     }
 }
 
@@ -240,7 +256,7 @@ fn check_memory(core: &Core, backend: &LmdbBackend) -> Result<(), String> {
 fn copy_at_once(backend: &Arc<LmdbBackend>) -> Result<Shrink, String> {
     let mut shrink = Shrink::begin(backend).map_err(|error| error.to_string())?;
     while !shrink.step(SHRINK_SLICE_BYTES).map_err(|error| error.to_string())? {}
-    shrink.sync().map_err(|error| error.to_string())?;
+    shrink.sync().and_then(|()| shrink.verify(&|_| ControlFlow::Continue(()))).map_err(|error| error.to_string())?;
     Ok(shrink)
 }
 

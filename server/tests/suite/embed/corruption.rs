@@ -60,6 +60,27 @@ fn the_leader_compares_all_data() {
     });
 }
 
+/// Waits until the damaged member has withdrawn, and asserts that the others go on.
+async fn check_only_victim_withdraws(cluster: &Cluster, victim: usize) {
+    let damages = || [0, 1, 2].map(|index| cluster.members[index].core().lifecycle.damage().is_some());
+    until_value("a member withdraws", damages, |damages| damages.contains(&true)).await;
+    assert_eq!(damages(), [0, 1, 2].map(|index| index == victim));
+
+    let healthy = (victim + 1) % 3;
+    cluster.client(healthy).put("c", "3").await;
+    assert_eq!(cluster.members[healthy].core().reader.alarms(), []);
+}
+
+#[test]
+fn members_compare_their_data_at_the_interval_of_the_scrub() {
+    run(async {
+        let adjust = |config: &mut Config| config.store.scrub_interval = Duration::from_millis(200);
+        let (mut cluster, victim, _) = cluster_with_damaged_member(adjust).await;
+        cluster.members[victim].restart();
+        check_only_victim_withdraws(&cluster, victim).await;
+    });
+}
+
 #[test]
 fn the_leader_compares_hashes_of_compactions_by_default() {
     run(async {
@@ -68,7 +89,7 @@ fn the_leader_compares_hashes_of_compactions_by_default() {
         cluster.members[victim].restart();
         let revision = cluster.client(victim).put("d", "4").await;
         cluster.client(victim).compact(revision, true).await.expect("a compaction");
-        check_alarms_name(&cluster, victim).await;
+        check_only_victim_withdraws(&cluster, victim).await;
     });
 }
 

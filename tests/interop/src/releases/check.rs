@@ -22,9 +22,14 @@ use super::{
 };
 use crate::programs::Programs;
 
+/// A member that has not started yet, on a copy of the stored data directory.
+pub fn member_on_directory(stored: &Path, server: &Path) -> Member {
+    prepare(unpack(&stored.join(FILES)), server).0
+}
+
 /// The data directory is whole, the member takes writes, and continues and searches its audit file.
 pub async fn assert_directory_opens(stored: &Path, server: &Path) {
-    let (mut member, _) = prepare(unpack(&stored.join(FILES)), server);
+    let mut member = member_on_directory(stored, server);
     let audit_file = member.folder().join(AUDIT_FILE);
     let audited = fs::read_to_string(&audit_file).ok();
     // The first start applies the end of the log, the second finds it in the database.

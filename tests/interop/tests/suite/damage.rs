@@ -1,6 +1,7 @@
 //! A member's database is damaged, while the member runs or while it is stopped.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_interop::releases::Release;
@@ -329,48 +330,62 @@ async fn a_lone_member_rebuilds_a_database_that_was_moved_away_from_its_complete
     assert!(member.client().get("account").await.expect("a value").as_bytes().ends_with(VALUE));
 }
 
-/// Upgrades a cluster of a release without checksums, and flips a bit of the member `damaged` on the way. To that
-/// member, the result is a value like any other.
-async fn upgrade_with_damage(previous_server: &Path, size: usize, damaged: usize) -> Cluster {
+/// A cluster of a release without checksums, in which a bit of the member `damaged` has flipped. To that member, the
+/// result is a value like any other.
+async fn old_cluster_with_damage(previous_server: &Path, size: usize, damaged: usize) -> Cluster {
     let mut cluster = Cluster::bootstrap(&vec![&Program::new("previous", previous_server); size], &[]).await;
     put_account(&cluster.members[0]).await;
     cluster.agree().await;
-    for index in 0..size {
-        let member = &mut cluster.members[index];
-        member.stop();
-        if index == damaged {
-            damage::flip_bit(&data_dir(member), VALUE);
-        }
-        member.set_program(&tools::server_under_test(), &[]);
-        member.restart().expect("the member starts");
-        cluster.leader().await;
+
+    let member = &mut cluster.members[damaged];
+    member.stop();
+    damage::flip_bit(&data_dir(member), VALUE);
+    member.restart().expect("the member starts");
+    cluster.leader().await;
+    cluster
+}
+
+fn upgrade(member: &mut Member) {
+    member.stop();
+    member.set_program(&tools::server_under_test(), &[]);
+    member.launch().expect("the member starts");
+}
+
+fn data_format(member: &Member) -> String {
+    std::fs::read_to_string(data_dir(member).join("member/data-format")).expect("a file")
+}
+
+/// Two upgraded members that differ. Both serve, and neither gets checksums, not even by a defragmentation.
+async fn upgraded_tie(previous_server: &Path) -> Cluster {
+    let mut cluster = old_cluster_with_damage(previous_server, 2, 1).await;
+    for member in &mut cluster.members {
+        upgrade(member);
+        member.wait_until_ready(Duration::from_secs(60)).expect("the member serves");
     }
+
+    control(&[cluster.members[1].url()], "defrag").check(0, &["Finished"]);
+    assert!(cluster.members.iter().all(|member| data_format(member) == "1\n"));
+    assert!(causes(&[cluster.members[0].url()]).contains(&"no-checksums".to_owned()));
     cluster
 }
 
 #[tokio::test]
-async fn a_defragmentation_adds_checksums_only_to_data_that_the_peers_have_too() {
+async fn an_upgrade_adds_checksums_only_to_data_that_the_peers_have_too() {
     let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
-    let mut cluster = upgrade_with_damage(&previous.server, 3, 2).await;
+    let mut cluster = old_cluster_with_damage(&previous.server, 3, 2).await;
+    cluster.members.iter_mut().for_each(upgrade);
 
-    // An upgrade converts nothing, so it can be undone.
-    let format =
-        |member: &Member| std::fs::read_to_string(data_dir(member).join("member/data-format")).expect("a file");
-    assert!(cluster.members.iter().all(|member| format(member) == "1\n"));
-    assert!(causes(&[cluster.members[0].url()]).contains(&"no-checksums".to_owned()));
-    cluster.members[0].stop();
-    cluster.members[0].set_program(&previous.server, &[]);
-    cluster.members[0].restart().expect("the last release starts again");
-
-    // Member 1 has a peer with the same data, and member 2 has none.
-    for member in &cluster.members[1..] {
-        control(&[member.url()], "defrag").check(0, &["Finished"]);
+    for member in &cluster.members[..2] {
+        until_value("the database is converted", || data_format(member), |format| format == "2\n\n").await;
+        assert_serves_sound_value(member).await;
     }
-    assert_eq!([1, 2].map(|index| format(&cluster.members[index])), ["2\n\n", "1\n"]);
+    cluster.members[2].until_logged("its keys differ from those on which other members agree").await;
+    wait_until_withdrawn(&cluster.members[2]).await;
+    assert_eq!(data_format(&cluster.members[2]), "1\n");
 
     cluster.members[1].stop();
     cluster.members[1].set_program(&previous.server, &[]);
-    cluster.members[1].restart().expect_err("the last release cannot read format 2");
+    cluster.members[1].restart().expect_err("that release cannot read format 2");
     let log = cluster.members[1].log();
     assert!(log.contains("the data format is 2, but"), "{log}");
 }
@@ -392,35 +407,29 @@ async fn assert_serves_sound_value(member: &Member) {
     assert!(reply.into_inner().kvs[0].value.ends_with(VALUE));
 }
 
-#[tokio::test]
-async fn a_leader_without_checksums_sends_no_database_that_its_peer_contradicts() {
+async fn check_joiner_waits_until_one_side_is_gone(is_learner: bool) {
     let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
-    let mut cluster = upgrade_with_damage(&previous.server, 3, 0).await;
-    let learner = join_first_member(&mut cluster, true).await;
-    cluster.members[0].until_logged(r#""sends-database":false"#).await;
-
-    // Two members contradict the leader, so it hands over.
-    assert_serves_sound_value(&learner).await;
-}
-
-#[tokio::test]
-async fn in_a_tie_without_checksums_a_learner_waits_until_one_side_is_removed() {
-    let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
-    let mut cluster = upgrade_with_damage(&previous.server, 2, 1).await;
-    let learner = join_first_member(&mut cluster, true).await;
+    let mut cluster = upgraded_tie(&previous.server).await;
+    let joiner = join_first_member(&mut cluster, is_learner).await;
     cluster.members[0].until_logged(r#""sends-database":false"#).await;
 
     let reply = cluster.client(1).kv().range(key_range("account")).await.expect("the damage goes unnoticed");
     let damaged = reply.into_inner().header.expect("a header").member_id;
-    control(&[cluster.members[0].url()], &format!("member remove {damaged:x}")).check(0, &["removed"]);
-    assert_serves_sound_value(&learner).await;
+    if is_learner {
+        control(&[cluster.members[0].url()], &format!("member remove {damaged:x}")).check(0, &["removed"]);
+    } else {
+        // The quorum needs the joiner from now on.
+        cluster.members[1].kill();
+    }
+    assert_serves_sound_value(&joiner).await;
 }
 
 #[tokio::test]
-async fn in_a_tie_without_checksums_a_voter_gets_the_leaders_database() {
-    let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
-    let mut cluster = upgrade_with_damage(&previous.server, 2, 1).await;
-    let voter = join_first_member(&mut cluster, false).await;
-    cluster.members[0].until_logged(r#""sends-database":true"#).await;
-    assert_serves_sound_value(&voter).await;
+async fn in_a_tie_without_checksums_a_learner_waits_until_one_side_is_removed() {
+    check_joiner_waits_until_one_side_is_gone(true).await;
+}
+
+#[tokio::test]
+async fn in_a_tie_without_checksums_a_voter_waits_until_the_quorum_needs_it() {
+    check_joiner_waits_until_one_side_is_gone(false).await;
 }

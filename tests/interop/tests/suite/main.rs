@@ -26,6 +26,7 @@ mod recipes;
 mod reclaim;
 mod repair;
 mod roles;
+mod self_check;
 mod service_unit;
 mod snapshot;
 mod tls;

@@ -4,6 +4,8 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
+use std::ops::ControlFlow;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,8 +15,9 @@ use kvorum_store::backend::{Backend, Bucket, CommitBatch, Operation};
 use kvorum_store::revision::Revision;
 
 use super::Shrink;
+use crate::lmdb::generations::UNCONFIRMED_MARK;
 use crate::lmdb::tests::put;
-use crate::lmdb::{LmdbBackend, LmdbOptions, ReclaimStatus};
+use crate::lmdb::{LmdbBackend, LmdbOptions, ReclaimStatus, Scrubbed};
 
 const SLICE_BYTES: usize = 20_000;
 
@@ -313,4 +316,43 @@ fn a_copy_ends_although_each_pause_brings_more_than_a_slice() {
         assert!(next <= 205, "writes have added more than the copy had to read");
     }
     assert!(next > 100);
+}
+
+#[test]
+fn damage_in_the_copy_is_found_before_the_switch() {
+    let folder = tempfile::tempdir().unwrap();
+    let backend = open(folder.path());
+    fill(&backend);
+    let mut shrink = Shrink::begin(&backend).unwrap();
+    while !shrink.step(SLICE_BYTES).unwrap() {}
+    shrink.sync().unwrap();
+
+    let next = std::cell::Cell::new(1_000);
+    let keep_committing = |_| {
+        commit(&backend, vec![append(next.replace(next.get() + 1), 10)]);
+        ControlFlow::Continue(())
+    };
+    assert_eq!(shrink.verify(&keep_committing).unwrap(), Scrubbed::Intact);
+
+    let path = shrink.mirror.target.path();
+    let value = [800_i64 as u8; 1_000];
+    let place = fs::read(&path).unwrap().windows(value.len()).position(|window| window == value).unwrap();
+    fs::File::options().write(true).open(&path).unwrap().write_all_at(b"?", place as u64 + 500).unwrap();
+    let error = shrink.verify(&|_| ControlFlow::Continue(())).unwrap_err();
+    assert!(error.0.contains("revision 800_0 does not match its checksum"), "{error}");
+    assert_eq!(backend.generation().damage(), None);
+}
+
+#[test]
+fn a_copy_of_an_unconfirmed_database_is_unconfirmed() {
+    let folder = tempfile::tempdir().unwrap();
+    let backend = open(folder.path());
+    fill(&backend);
+    fs::write(backend.generation().directory().join(UNCONFIRMED_MARK), "").unwrap();
+    run(Shrink::begin(&backend).unwrap(), &backend);
+    assert!(backend.generation().is_in_doubt());
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "the old folder is gone with its mark");
+
+    backend.generation().record_confirmed().unwrap();
+    assert!(!backend.generation().is_in_doubt());
 }

@@ -1,4 +1,4 @@
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
 use super::*;
@@ -13,6 +13,8 @@ struct Fake {
     finished: Vec<FinishedHash>,
     asked: RefCell<Vec<(u64, i64)>>,
     raised: RefCell<Vec<u64>>,
+    learners: Vec<u64>,
+    suspects_itself: Cell<bool>,
 }
 
 fn next<T: Clone>(list: &RefCell<VecDeque<T>>) -> T {
@@ -34,6 +36,7 @@ impl View for &Fake {
             id: MemberId(*id),
             name: id.to_string(),
             peer_urls: vec!["http://a:1".to_owned()],
+            is_learner: self.learners.contains(id),
             ..Member::default()
         };
         self.peers.keys().map(peer).collect()
@@ -72,6 +75,10 @@ impl View for &Fake {
     async fn raise(&self, member_id: MemberId) {
         self.raised.borrow_mut().push(member_id.0);
     }
+
+    fn suspect_self(&self) {
+        self.suspects_itself.set(true);
+    }
 }
 
 fn wait<T>(future: impl Future<Output = T>) -> T {
@@ -101,13 +108,14 @@ fn fake(own: &[HashKv], peers: &[&[PeerAnswer]]) -> Fake {
 
 #[test]
 fn a_new_member_needs_one_peer_with_the_same_data() {
-    use Comparison::{Different, Equal, Unknown};
+    use Comparison::{Different, Equal, Outvoted, Unknown};
     for (first, second, expected) in [
-        (peer(8, 3, 10), peer(8, 3, 10), Different),
+        (peer(8, 3, 10), peer(8, 3, 10), Outvoted),
+        (peer(8, 3, 10), peer(9, 3, 10), Different),
         (peer(8, 3, 10), silent(), Different),
         (peer(8, 3, 10), peer(7, 3, 10), Equal),
         (peer(8, 4, 10), silent(), Unknown),
-        (peer(7, 3, 11), peer(7, 3, 11), Different),
+        (peer(7, 3, 11), peer(7, 3, 11), Outvoted),
         (peer(8, 11, 11), silent(), Different),
         (peer(7, 3, 9), silent(), Different),
         (silent(), silent(), Unknown),
@@ -121,6 +129,44 @@ fn a_new_member_needs_one_peer_with_the_same_data() {
     for (hash, expected) in [(7, Equal), (8, Unknown)] {
         let without_keys = fake(&[HashKv { is_comparable: false, ..own(7, 3, 10) }], &[&[peer(hash, 3, 10)]]);
         assert_eq!(wait(compare_with_peers(&&without_keys)), expected);
+    }
+}
+
+#[test]
+fn only_voters_that_agree_at_one_revision_outvote_a_member() {
+    const HIGH: i64 = 1 << 41;
+    let (first, later) = (peer(8, 3, HIGH), peer(5, 3, HIGH + 1));
+    for (at_first_revision, expected) in [
+        (peer(8, 3, HIGH + 1), Comparison::Outvoted),
+        (peer(9, 3, HIGH + 1), Comparison::Different),
+        (peer(8, 4, HIGH + 1), Comparison::Different),
+        (silent(), Comparison::Different),
+    ] {
+        let answers = [later.clone(), later.clone(), at_first_revision];
+        let member = fake(&[own(7, 3, HIGH)], &[&answers, std::slice::from_ref(&first)]);
+        assert_eq!(wait(compare_with_peers(&&member)), expected);
+        assert_eq!(member.asked.borrow().last(), Some(&(2, HIGH)));
+    }
+
+    let beside_learner = Fake { learners: vec![3], ..fake(&[own(7, 3, 10)], &[&[peer(8, 3, 10)], &[peer(8, 3, 10)]]) };
+    assert_eq!(wait(compare_with_peers(&&beside_learner)), Comparison::Different);
+}
+
+#[test]
+fn a_compaction_raises_no_alarm_for_a_member_that_checks_itself() {
+    let finished = vec![FinishedHash { revision: 10, compact_revision: 3, hash: 7 }];
+    let suspect = [peer(9, 3, 20), peer(9, 3, 20), Err(HashUnanswered::ChecksItself)];
+    let follower = Fake { finished: finished.clone(), ..fake(&[], &[&[peer(7, 3, 20)], &suspect]) };
+    let leader = Fake { finished, ..fake(&[], &[&[peer(9, 3, 20)], &[peer(9, 3, 20)]]) };
+
+    for (fake, suspects_itself) in [(follower, false), (leader, true)] {
+        let checks = Checks { pause: Duration::ZERO, ..Checks::new(&fake) };
+        wait(checks.check_compactions());
+        assert_eq!((fake.raised.take(), fake.suspects_itself.get()), (vec![], suspects_itself));
+
+        fake.asked.take();
+        wait(checks.check_compactions());
+        assert_eq!(fake.asked.take(), [], "that compaction is settled");
     }
 }
 
@@ -197,8 +243,6 @@ fn the_majoritys_compaction_hash_is_the_right_one() {
         (&[], &[]),
         (&[peer(7, 3, 20), peer(7, 3, 20)], &[]),
         (&[peer(7, 3, 20), peer(9, 3, 20)], &[3]),
-        // The leader itself differs.
-        (&[peer(9, 3, 20), peer(9, 3, 20)], &[1]),
         // No hash has a majority.
         (&[peer(8, 3, 20), peer(9, 3, 20)], &[0]),
         (&[peer(9, 3, 20)], &[0]),

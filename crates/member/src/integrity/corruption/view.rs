@@ -140,6 +140,10 @@ impl View for CoreView {
         peers.iter().filter(is_current).map(|peer| peer.id).collect()
     }
 
+    fn suspect_self(&self) {
+        self.core.lifecycle.suspicion.notify_one();
+    }
+
     /// Does nothing if the alarm is already raised.
     async fn raise(&self, member_id: MemberId) {
         let kind = AlarmType::Corrupt as i32;

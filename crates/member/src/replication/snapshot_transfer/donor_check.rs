@@ -1,10 +1,11 @@
-//! Keeps a leader from spreading damage that its database, which has no checksums, cannot reveal.
+//! Keeps a leader from spreading damage that no checksum can reveal, because its database has none, or has them from a
+//! take-over that no other member has confirmed.
 //!
 //! The recipient would give the damaged records valid checksums, and the two would outvote the healthy member in every
 //! later comparison. So such a leader first compares its keys with those of the remaining members.
 //!
-//! If one member stands against another, nobody knows which is damaged. A voter then gets the database, as in etcd:
-//! without that voter, the quorum would depend on the damaged member. A learner can wait for an operator.
+//! If one member stands against another, nobody knows which is damaged, and the recipient waits for an operator. The
+//! quorum does not need the recipient: if the other member falls silent, nobody contradicts the leader any more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,7 @@ async fn check(core: &Arc<Core>, dialer: &Dialer, recipient: MemberId) -> Result
     let view = CoreView::new(core, dialer, core.config.request_timeout).without(recipient);
     let witnesses = view.linearize_peers().await;
     let Some(&witness) = witnesses.first() else { return Ok(()) };
-    if compare_with_retries(&view).await != Comparison::Different {
+    if matches!(compare_with_retries(&view).await, Comparison::Equal | Comparison::Unknown) {
         return Ok(());
     }
 
@@ -48,15 +49,14 @@ async fn check(core: &Arc<Core>, dialer: &Dialer, recipient: MemberId) -> Result
         }
     }
 
-    let is_voter = membership.voters().any(|voter| voter.id == recipient);
-    let sends_database = agreement.as_ref().map_or(is_voter, |agreement| *agreement == Agreement::Leader);
+    let sends_database = agreement == Some(Agreement::Leader);
     tracing::error!(
         differing_member = membership.describe(witness),
         recipient = membership.describe(recipient),
         sends_database,
         hint = "compare the members' keys with `kvorumctl get --consistency=s`, and replace the member whose keys are \
                 wrong",
-        "this leader's database has no checksums, and its keys differ from another member's"
+        "this leader's database is unconfirmed, and its keys differ from another member's"
     );
     if sends_database {
         return Ok(());
