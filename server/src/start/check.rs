@@ -75,6 +75,9 @@ pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
     if matches!(stored, Some(Stored::Etcd { .. })) {
         report.about("backups").warn("member/snap/db will be gone: scripts that copy it must use `snapshot save`");
     }
+    if let Some(warning) = super::folders::in_reach_of_purge(&config) {
+        report.about("data").warn(warning);
+    }
 
     resources::check_disk(&config, sizes, &mut report.about("disk"));
     resources::check_quota(&config, sizes, &mut report.about("quota"));

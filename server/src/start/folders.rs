@@ -12,10 +12,14 @@ use kvorum_disk::wal::Wal;
 use kvorum_disk::{LmdbBackend, RealFileSystem};
 use kvorum_start::reading::Fault;
 
+/// The script of Debian's package of etcd that runs at a purge, and the directory that it deletes.
+const ETCD_PACKAGE_SCRIPT: &str = "/var/lib/dpkg/info/etcd-server.postrm";
+const ETCD_PACKAGE_DATA: &str = "/var/lib/etcd";
+
 /// Logs what an operator should know about the member's folders.
 pub(super) fn warn_of_folders(config: &Config) {
     warn_of_permissions(&config.files.data_dir);
-    for warning in misplaced_logs(config) {
+    for warning in misplaced_logs(config).into_iter().chain(in_reach_of_purge(config)) {
         tracing::warn!("{warning}");
     }
     for path in aside::folders(&config.member_paths()) {
@@ -33,6 +37,19 @@ pub(super) fn warn_of_folders(config: &Config) {
              defragmentation or a database transfer was interrupted"
         );
     }
+}
+
+/// Returns a warning if purging Debian's package of etcd would delete the member's data or log.
+pub(super) fn in_reach_of_purge(config: &Config) -> Option<String> {
+    let is_doomed = |folder: &PathBuf| folder.canonicalize().is_ok_and(|real| real.starts_with(ETCD_PACKAGE_DATA));
+    let folder = [config.member_dir(), config.effective_wal_dir()].into_iter().find(is_doomed)?;
+    Path::new(ETCD_PACKAGE_SCRIPT).exists().then(|| {
+        format!(
+            "purging the package etcd-server would delete {}. While the member is stopped, move its data out of \
+             {ETCD_PACKAGE_DATA}, as docs/migration.md shows",
+            folder.display()
+        )
+    })
 }
 
 /// Returns a warning for each write-ahead log that lies one folder too high or too low in the data directory.

@@ -55,6 +55,9 @@ fn files(release: &Release) -> io::Result<Tree> {
         }
     }
     tree.file("usr/bin/kvorum-check-service", 0o755, packaging!("kvorum-check-service"));
+    tree.file("usr/lib/kvorum/guard-etcd-data", 0o755, packaging!("debian/guard-etcd-data"));
+    // Not a conffile: it must go with its script, or apt would fail after `apt remove kvorum`.
+    tree.file("etc/apt/apt.conf.d/50kvorum", 0o644, packaging!("debian/apt.conf"));
     tree.file("etc/default/kvorum", 0o644, packaging!("kvorum.default"));
     tree.file("lib/systemd/system/kvorum.service", 0o644, packaging!("kvorum.service"));
     let documents = "usr/share/doc/kvorum";

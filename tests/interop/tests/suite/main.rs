@@ -19,6 +19,7 @@ mod corruption;
 mod damage;
 mod discovery;
 mod downgrade;
+mod etcd_package;
 mod histories;
 mod hostile;
 mod mixed;
