@@ -73,12 +73,14 @@ impl Housekeeping {
             Err(error) => return self.core.fail(format!("cannot start the housekeeping thread: {error}")),
         };
 
+        // The defragmentation logs its failure, such as a full disk.
+        let add_checksums = async || drop(defragmentation.add_checksums().await);
         let mut stop = self.core.lifecycle.watch_stop();
         runtime.block_on(async {
             tokio::select! {
                 _ = stop.wait_for(|stopping| *stopping) => {}
                 () = self.work(serve) => {}
-                never = self_check::run(&self.core, &self.dialer, defragmentation) => match never {},
+                never = self_check::run(&self.core, &self.dialer, &add_checksums) => match never {},
             }
         });
         runtime.shutdown_background();

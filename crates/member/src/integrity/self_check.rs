@@ -20,7 +20,6 @@ use crate::core::Core;
 use crate::core::own_files::CHECK_INTERVAL;
 use crate::integrity::corruption::{Comparison, CoreView, View as _, compare_with_peers};
 use crate::integrity::damage::withdraw_if_damaged;
-use crate::space::defragmentation::Defragmentation;
 
 pub const PENDING_TEXT: &str = "no other member has confirmed its keys yet";
 
@@ -83,8 +82,8 @@ pub async fn before_serving(core: &Arc<Core>, dialer: &Dialer) {
     }
 }
 
-/// Compares whenever that is due, and adds checksums to a confirmed database that lacks them.
-pub async fn run(core: &Arc<Core>, dialer: &Dialer, defragmentation: &Defragmentation) -> Infallible {
+/// Compares whenever that is due, and calls `add_checksums` for a confirmed database that lacks them.
+pub async fn run(core: &Arc<Core>, dialer: &Dialer, add_checksums: &impl AsyncFn()) -> Infallible {
     while !core.lifecycle.is_ready() {
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
@@ -101,7 +100,7 @@ pub async fn run(core: &Arc<Core>, dialer: &Dialer, defragmentation: &Defragment
         pause = interval;
 
         let mut retry_pause = RETRY_PAUSE_MIN;
-        while core.lifecycle.damage().is_none() && !confirm(core, dialer, defragmentation).await {
+        while core.lifecycle.damage().is_none() && !confirm(core, dialer, add_checksums).await {
             tokio::time::sleep(retry_pause).await;
             retry_pause = (retry_pause * 2).min(RETRY_PAUSE_MAX);
         }
@@ -112,13 +111,12 @@ pub async fn run(core: &Arc<Core>, dialer: &Dialer, defragmentation: &Defragment
 }
 
 /// Returns whether the database is confirmed, and has checksums.
-async fn confirm(core: &Arc<Core>, dialer: &Dialer, defragmentation: &Defragmentation) -> bool {
+async fn confirm(core: &Arc<Core>, dialer: &Dialer, add_checksums: &impl AsyncFn()) -> bool {
     if check(core, dialer).await != Comparison::Equal {
         return false;
     }
     if core.files.database().is_some_and(|database| !database.has_checksums()) {
-        // The defragmentation logs its failure, such as a full disk.
-        drop(defragmentation.add_checksums().await);
+        add_checksums().await;
     }
     core.files.database().is_some_and(|database| !needs_confirmation(&database))
 }
