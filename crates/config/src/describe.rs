@@ -204,7 +204,7 @@ impl Config {
         ];
         let rest = vec![
             ("local-address", Value::Text(self.local_peer_address().map(|ip| ip.to_string()).unwrap_or_default())),
-            ("cors", allowed(&self.requests.cors)),
+            ("cors", Value::list(&self.requests.cors)),
             ("host-whitelist", allowed(&self.requests.host_whitelist)),
             ("initial-cluster", Value::Text(members.join(","))),
             ("initial-cluster-state", Value::text(cluster.initial_cluster_state.as_str())),

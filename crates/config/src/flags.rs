@@ -205,10 +205,10 @@ flags! {
         PEER_SKIP_CLIENT_SAN_VERIFICATION: Bool = "peer-skip-client-san-verification", default "false";
         /// Comma-separated TLS cipher suites to allow. If empty, all that are supported.
         CIPHER_SUITES: TextSet = "cipher-suites", default "";
-        /// Comma-separated origins whose web pages may call this server from a browser (CORS); '*' for all.
-        CORS: TextSet = "cors", default "*";
-        /// Comma-separated host names that HTTP requests without TLS may use for this server; '*' for all. Protects
-        /// against DNS rebinding.
+        /// Comma-separated origins whose web pages may call this server from a browser (CORS); '*' for all. The
+        /// server's own pages always may.
+        CORS: TextSet = "cors", default "";
+        /// Comma-separated host names that HTTP requests without TLS may use for this server; '*' for all.
         HOST_WHITELIST: TextSet = "host-whitelist", default "*";
         /// Oldest TLS version to accept: TLS1.2 or TLS1.3.
         TLS_MIN_VERSION: Text = "tls-min-version", default "TLS1.2";

@@ -211,7 +211,7 @@ pub struct RequestsConfig {
     pub enable_pprof: bool,
     /// 0: one thread per core. A small memory limit lowers either number.
     pub connection_threads: usize,
-    /// Origins whose web pages may read the HTTP pages; empty or `*`: all.
+    /// Origins whose web pages may make requests, besides the member's own; `*`: all.
     pub cors: Vec<String>,
     /// Host names that requests to the HTTP pages may use without TLS; empty or `*`: all.
     pub host_whitelist: Vec<String>,

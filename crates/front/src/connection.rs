@@ -100,6 +100,7 @@ pub async fn serve(
     let mut info = ConnectionInfo {
         serves,
         remote,
+        local_port: stream.local_addr().map_or(0, |address| address.port()),
         is_secure: false,
         has_certificate: false,
         client_certificate_common_name: None,

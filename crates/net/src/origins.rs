@@ -1,11 +1,16 @@
 //! Recognizes requests that a browser sends for a web page of another origin. Such a page can make the browser send
 //! nearly any request, with the user's client certificate, but it can neither set nor remove `Origin` and
 //! `Sec-Fetch-*`.
+//!
+//! With DNS rebinding, the browser takes the port for the page's own: the page comes from `http://site.example:2379`,
+//! and then that name resolves to 127.0.0.1. Only the name in `Host` gives such a page away.
 
+use std::net::IpAddr;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use http::header::{HOST, ORIGIN};
+use http::header::{ACCEPT_LANGUAGE, CONNECTION, HOST, ORIGIN, REFERER};
+use http::uri::Authority;
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use kvorum_api::Code;
 use kvorum_api::status::Status;
@@ -16,6 +21,12 @@ use crate::pages::failure;
 
 /// Characters of an origin that a refusal shows: a scheme, the longest name in the DNS, and a port.
 const SHOWN_ORIGIN_MAX: usize = 270;
+
+/// The console sends this header. A page of another origin cannot, because no preflight response allows it.
+pub const CONSOLE_HEADER: &str = "kvorum-console";
+
+/// Top-level domains that nobody can register in the public DNS. `svc` is how pods abbreviate a Kubernetes service.
+const PRIVATE_DOMAINS: [&str; 5] = [".localhost", ".local", ".internal", ".home.arpa", ".svc"];
 
 static REFUSALS: LazyLock<RepeatLimit> = LazyLock::new(|| RepeatLimit::per_minute(10));
 
@@ -51,6 +62,27 @@ impl<'a> ForeignPage<'a> {
         is_foreign.then_some(Self { origin })
     }
 
+    /// As [`Self::of`], for a port that serves no pages and that no program calls with a browser's headers.
+    pub fn at_port_without_pages(method: &Method, uri: &Uri, headers: &'a HeaderMap) -> Option<Self> {
+        // As if the port had TLS, so that a page with an `http` origin never counts as the port's own.
+        Self::of(method, uri, headers, true).or_else(|| Self::rebound(uri, headers, &[], None))
+    }
+
+    /// The page that may have reached a port without TLS by DNS rebinding. `own_names` are host names that the operator
+    /// has given. `own_port` is the port that the connection has reached; without it, no reverse proxy is recognized.
+    pub fn rebound(uri: &Uri, headers: &'a HeaderMap, own_names: &[String], own_port: Option<u16>) -> Option<Self> {
+        if !is_from_page_without_tls(headers) {
+            return None;
+        }
+        let host = uri.authority().cloned().or_else(|| Authority::try_from(headers.get(HOST)?.as_bytes()).ok());
+        let is_safe = host.is_some_and(|host| {
+            is_private_name(host.host())
+                || own_names.iter().any(|own| own.eq_ignore_ascii_case(host.host()))
+                || own_port.is_some_and(|own| is_from_reverse_proxy(headers, &host, own))
+        });
+        (!is_safe).then(|| Self { origin: headers.get(ORIGIN).and_then(|origin| origin.to_str().ok()) })
+    }
+
     /// Logs that the page is refused, and returns the status for a call. `reason` names cause and remedy.
     pub fn refuse(self, reason: &str) -> Status {
         let origin = format!("{:.SHOWN_ORIGIN_MAX$}", self.origin.unwrap_or("unknown"));
@@ -73,11 +105,40 @@ impl<'a> ForeignPage<'a> {
     }
 }
 
+/// Whether a browser makes the request for a page without TLS. A page with TLS cannot be rebound, because no
+/// certificate would match its name.
+fn is_from_page_without_tls(headers: &HeaderMap) -> bool {
+    match headers.get(ORIGIN).or_else(|| headers.get(REFERER)) {
+        Some(page) => page.as_bytes().starts_with(b"http://") || page == "null",
+        // A page's GET to its own origin names no origin, but the page cannot remove `Accept-Language`. Browsers send
+        // `Sec-Fetch-Mode` only with TLS and to localhost. Node.js sends both headers.
+        None => headers.contains_key(ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode"),
+    }
+}
+
+/// Whether no owner of a public domain can decide where this host is.
+fn is_private_name(host: &str) -> bool {
+    let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
+    host.parse::<IpAddr>().is_ok() || !host.contains('.') || PRIVATE_DOMAINS.iter().any(|end| host.ends_with(end))
+}
+
+/// Whether a reverse proxy has passed the request on with its own name in `Host`. A page can forge a proxy's headers,
+/// but neither the port in `Host` nor `Connection`. A browser always sends the latter, also through a forwarded port,
+/// and a proxy removes it.
+fn is_from_reverse_proxy(headers: &HeaderMap, host: &Authority, own_port: u16) -> bool {
+    const MARKS: [&str; 4] = [CONSOLE_HEADER, "forwarded", "x-forwarded-for", "x-forwarded-host"];
+    host.port_u16().unwrap_or(80) != own_port
+        && headers.get(CONNECTION).is_none_or(|options| options.as_bytes().eq_ignore_ascii_case(b"close"))
+        && (!headers.contains_key(ORIGIN) || MARKS.iter().any(|name| headers.contains_key(*name)))
+}
+
 /// Whether `origin` is that of `host`. A connection without TLS may come from a reverse proxy that has it.
 fn is_own(origin: &str, host: &str, is_secure: bool) -> bool {
-    let (authority, default_port) = match origin.split_once("://") {
-        Some(("https", authority)) => (authority, ":443"),
-        Some(("http", authority)) if !is_secure => (authority, ":80"),
+    // Libraries for WebSockets derive an origin from the URL that they dial, also in forms that no browser sends.
+    let (authority, default_port) = match origin.trim_end_matches('/').split_once("://") {
+        Some(("https" | "wss", authority)) => (authority, ":443"),
+        Some(("http" | "ws", authority)) if !is_secure => (authority, ":80"),
+        None if origin != "null" => (origin, ""),
         _ => return false,
     };
     let [authority, host] = [authority, host].map(|name| name.strip_suffix(default_port).unwrap_or(name));
@@ -89,13 +150,17 @@ mod tests {
     use super::*;
 
     /// `request` has the method, the target and headers, separated by spaces.
-    fn is_foreign(request: &str, is_secure: bool) -> bool {
+    fn request_of(request: &str) -> http::Request<()> {
         let mut parts = request.split(' ');
         let builder = http::Request::builder().method(parts.next().expect("a method"));
         let builder = builder.uri(parts.next().expect("a target"));
         let headers = parts.map(|header| header.split_once('=').expect("a header"));
         let request = headers.fold(builder, |builder, (name, value)| builder.header(name, value));
-        let request = request.body(()).expect("a request");
+        request.body(()).expect("a request")
+    }
+
+    fn is_foreign(request: &str, is_secure: bool) -> bool {
+        let request = request_of(request);
         ForeignPage::of(request.method(), request.uri(), request.headers(), is_secure).is_some()
     }
 
@@ -108,6 +173,8 @@ mod tests {
             "POST https://[::1]:1/ origin=https://[::1]:1",
             "POST / host=behind:1 origin=https://front sec-fetch-site=same-origin",
             "GET / host=m:1 sec-fetch-site=none",
+            "GET / host=m:1 origin=wss://m:1/",
+            "GET / host=m:1 origin=m:1",
             "GET / host=m:1 sec-fetch-site=cross-site sec-fetch-mode=navigate sec-fetch-dest=document",
         ] {
             assert!(!is_foreign(request, true) && !is_foreign(request, false), "{request}");

@@ -183,9 +183,7 @@ async fn serve(shared: Arc<SharedTransport>, tls: Option<Arc<IncomingTls>>, stre
 }
 
 async fn respond(shared: &Arc<SharedTransport>, address: Option<IpAddr>, mut request: Request<Incoming>) -> Reply {
-    // Refuse requests from web pages. This port serves no pages of its own, so `is_secure` can be true even without
-    // TLS: a page with an `http` origin then never counts as the port's own.
-    if let Some(page) = ForeignPage::of(request.method(), request.uri(), request.headers(), true) {
+    if let Some(page) = ForeignPage::at_port_without_pages(request.method(), request.uri(), request.headers()) {
         let refusal = page.forbid("the peer port serves no web page, whatever --cors lists; use a client port");
         return refusal.map(Full::new).map(ResponseBody::Short);
     }

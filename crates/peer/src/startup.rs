@@ -141,7 +141,7 @@ impl StartupPort {
     fn respond(&self, request: &Request<Incoming>) -> Reply {
         let headers = request.headers();
         let mut unavailable = failure(StatusCode::SERVICE_UNAVAILABLE, "this member is starting");
-        if ForeignPage::of(request.method(), request.uri(), headers, true).is_some() {
+        if ForeignPage::at_port_without_pages(request.method(), request.uri(), headers).is_some() {
             return unavailable;
         }
 

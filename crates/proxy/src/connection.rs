@@ -83,11 +83,9 @@ async fn serve(socket: TcpStream, port: &Arc<Port>) {
     if set_client_options(&socket, port.keepalive.timeout).is_err() {
         return;
     }
-    let mut has_certificate = false;
     let (stream, is_http2) = match &port.tls {
         Some(tls) => {
             let Some(accepted) = tls.accept(socket).await else { return };
-            has_certificate = accepted.certificate.is_some();
             let mut stream = accepted.stream;
             let is_http2 = match accepted.protocol {
                 Some(protocol) => protocol == HTTP2,
@@ -105,8 +103,8 @@ async fn serve(socket: TcpStream, port: &Arc<Port>) {
         },
     };
     match &port.services {
-        Some(services) if is_http2 => serve_http2(stream, port, services, has_certificate).await,
-        _ => pages::serve(stream, &port.pages, port.tls.is_some(), has_certificate, port.has_profiles).await,
+        Some(services) if is_http2 => serve_http2(stream, port, services).await,
+        _ => pages::serve(stream, &port.pages, port.tls.is_some(), port.has_profiles).await,
     }
 }
 
@@ -118,7 +116,7 @@ async fn begins_http2(stream: &mut Stream) -> bool {
     }
 }
 
-/// The status for a call that a web page makes with its browser's certificate.
+/// The status for a call that a web page makes.
 fn refuse_page(request: &Request<RecvStream>) -> Option<kvorum_api::status::Status> {
     CallHeaders::of(request.headers()).browser?;
     Some(ForeignPage::of(request.method(), request.uri(), request.headers(), true)?.refuse(pages::NO_WEB_PAGES))
@@ -131,7 +129,7 @@ enum End {
     TooManyPings,
 }
 
-async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>, has_certificate: bool) {
+async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>) {
     let socket = Socket::new(stream, port.keepalive.gap_min);
     let handshake = bursts::server_builder()
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -158,9 +156,9 @@ async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>,
         }
         loop {
             match connection.poll_accept(context) {
-                Poll::Ready(Some(Ok((request, respond)))) => match has_certificate.then(|| refuse_page(&request)) {
-                    Some(Some(status)) => Reply::new(respond, &client.unread).refuse(StatusCode::OK, &status),
-                    _ => begin(services, &client, request, respond),
+                Poll::Ready(Some(Ok((request, respond)))) => match refuse_page(&request) {
+                    Some(status) => Reply::new(respond, &client.unread).refuse(StatusCode::OK, &status),
+                    None => begin(services, &client, request, respond),
                 },
                 Poll::Ready(Some(Err(_)) | None) => return Poll::Ready(End::Closed),
                 Poll::Pending => break,

@@ -28,9 +28,8 @@ use crate::metrics::Metrics;
 use crate::upstream::Upstream;
 use crate::watch::Feeds;
 
-/// Why a web page is refused on a connection with a client certificate.
-pub const NO_WEB_PAGES: &str =
-    "it must not use the browser's client certificate, and the gRPC proxy has no --cors; use a member";
+/// Why a web page is refused.
+pub const NO_WEB_PAGES: &str = "the gRPC proxy serves no web page, and has no --cors; use a member";
 
 /// The key that health checks read, as in etcd's proxy. It need not exist.
 const CHECKED_KEY: &str = "a";
@@ -57,12 +56,16 @@ pub struct Pages {
 }
 
 /// Serves the pages on one connection.
-pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_certificate: bool, has_profiles: bool) {
+pub async fn serve(stream: Stream, pages: &Arc<Pages>, is_secure: bool, has_profiles: bool) {
     let service = service_fn(|request: Request<Incoming>| {
         let pages = Arc::clone(pages);
         async move {
             let (head, body) = request.into_parts();
-            if has_certificate && let Some(page) = ForeignPage::of(&head.method, &head.uri, &head.headers, is_secure) {
+            let page = match is_secure {
+                true => ForeignPage::of(&head.method, &head.uri, &head.headers, true),
+                false => ForeignPage::at_port_without_pages(&head.method, &head.uri, &head.headers),
+            };
+            if let Some(page) = page {
                 return Ok(page.forbid(NO_WEB_PAGES).map(Full::new));
             }
             if let Some(redirect) = redirect_to_clean_path(&head.uri) {

@@ -83,7 +83,7 @@ pub fn worker_options(config: &Config, core: &Core, connections_max: usize) -> W
                 config.requests.grpc_keepalive_timeout,
             ),
             limits: config.requests.connection_limits,
-            access: Access::new(&config.requests.cors, &config.requests.host_whitelist),
+            access: Access::of(config),
             gateway_calls: config.requests.enable_grpc_gateway.then(|| {
                 let calls = usize::try_from(config.requests.max_concurrent_streams).unwrap_or(usize::MAX);
                 Arc::new(Semaphore::new(calls.min(Semaphore::MAX_PERMITS)))

@@ -124,7 +124,13 @@ export async function read(path, request, options) {
 export function send(path, request, headers, signal) {
   return fetch(new URL(path, gateway), {
     method: "POST",
-    headers: { "content-type": "application/json", ...(session.token && { authorization: session.token }), ...headers },
+    headers: {
+      "content-type": "application/json",
+      // A page of another origin cannot send this header, so the member knows its console behind any reverse proxy.
+      "kvorum-console": "1",
+      ...(session.token && { authorization: session.token }),
+      ...headers,
+    },
     body: JSON.stringify(request),
     cache: "no-store",
     signal,

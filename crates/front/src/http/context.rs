@@ -15,7 +15,9 @@ use kvorum_telemetry::activity::failures;
 use super::body::ResponseBody;
 use super::shared_stream::SharedStream;
 use crate::dispatch::Dispatcher;
-use crate::transport::{Admission, ConnectionConfig, ConnectionInfo, NOT_LISTED, NOT_LOGGED_IN, PortContent, Status};
+use crate::transport::{
+    Admission, Arrival, ConnectionConfig, ConnectionInfo, NOT_LISTED, NOT_LOGGED_IN, PortContent, Status,
+};
 use crate::turning_away::ignores_request;
 
 /// What the requests of one connection share.
@@ -31,7 +33,8 @@ pub struct HttpContext {
 
 impl HttpContext {
     pub fn admission<'a>(&self, head: &'a Parts) -> Admission<'a> {
-        self.config.access.admission(head, self.info.is_secure, self.info.has_certificate)
+        let ConnectionInfo { is_secure, has_certificate, local_port, .. } = *self.info;
+        self.config.access.admission(head, Arrival { is_secure, has_certificate, port: local_port })
     }
 
     /// Whether a request gets no response, because it is a call of the gateway and the member looks dead.

@@ -1,21 +1,22 @@
 //! Decides which web pages may make requests. A browser sends any request that a web page tells it to, even to a member
 //! on the same host, and presents its user's client certificate.
 //!
-//! - `--cors` is about the page's origin, and covers every request.
-//! - `--host-whitelist` is about the host name that the page was loaded from (CVE-2018-5702, "DNS rebinding"). Over TLS
-//!   the host is not checked: no certificate would match it. Nor is it for gRPC: browsers do not speak HTTP/2 without
-//!   TLS.
+//! - `--cors` lists the origins whose pages may make requests, besides the member's own. Without TLS, a page is the
+//!   member's own only under a host name that cannot have been rebound (CVE-2018-5702, "DNS rebinding").
+//! - `--host-whitelist` limits the host names of all HTTP requests without TLS, also those of programs.
 
 use bytes::Bytes;
 use http::header::{ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri};
 use kvorum_base::golang::quote;
-use kvorum_net::origins::ForeignPage;
+use kvorum_config::Config;
+use kvorum_net::origins::{CONSOLE_HEADER, ForeignPage};
 use kvorum_net::pages::failure;
 
 /// Why a web page is refused.
-pub const NOT_LISTED: &str = "--cors does not list this origin; add it if you trust its pages";
+pub const NOT_LISTED: &str = "--cors does not list this origin, and the member does not know it as its own; add it \
+                              to --cors if you trust its pages";
 pub const NOT_LOGGED_IN: &str = "it must not use the browser's client certificate. List its origin by name in --cors, \
                                  or enable authentication and let the page send a token";
 
@@ -29,32 +30,66 @@ pub enum Admission<'a> {
     Unlisted(ForeignPage<'a>),
 }
 
-/// The origins and hosts that the operator allows. An empty list or a `*` allows all.
+/// The origins and hosts that the operator allows. A `*` allows all, and so does an empty list of hosts.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     origins: Vec<String>,
     hosts: Vec<String>,
+    /// The host names that the member's settings give it.
+    own_names: Vec<String>,
+}
+
+/// What [`Access::admission`] must know about a connection.
+#[derive(Clone, Copy)]
+pub struct Arrival {
+    pub is_secure: bool,
+    /// The client has presented a certificate, which was verified.
+    pub has_certificate: bool,
+    /// The member's port; 0 for a Unix socket.
+    pub port: u16,
 }
 
 impl Access {
-    pub fn new(cors: &[String], host_whitelist: &[String]) -> Self {
-        Self { origins: cors.to_vec(), hosts: host_whitelist.to_vec() }
+    pub fn of(config: &Config) -> Self {
+        let listen = &config.listen;
+        let urls = listen.advertise_client_urls.iter().chain(&listen.initial_advertise_peer_urls);
+        let mut access = Self::new(&config.requests.cors, &config.requests.host_whitelist);
+        access.own_names.extend(urls.map(|url| url.host().to_owned()));
+        access
     }
 
-    /// What a request may do on a connection with or without TLS and a verified client certificate.
-    pub fn admission<'a>(&self, head: &'a Parts, is_secure: bool, has_certificate: bool) -> Admission<'a> {
-        let Some(page) = ForeignPage::of(&head.method, &head.uri, &head.headers, is_secure) else {
-            return Admission::Full;
+    fn new(cors: &[String], host_whitelist: &[String]) -> Self {
+        Self { origins: cors.to_vec(), hosts: host_whitelist.to_vec(), own_names: host_whitelist.to_vec() }
+    }
+
+    /// What a request may do.
+    pub fn admission<'a>(&self, head: &'a Parts, arrival: Arrival) -> Admission<'a> {
+        let Parts { method, uri, headers, .. } = head;
+        // Behind a reverse proxy that has no TLS and replaces `Host`, only its header shows the console as our own.
+        let is_console = headers.contains_key(CONSOLE_HEADER) && !headers.contains_key("sec-fetch-site");
+        let foreign = ForeignPage::of(method, uri, headers, arrival.is_secure).filter(|_| !is_console);
+        let rebound = || match arrival.is_secure {
+            true => None,
+            false => ForeignPage::rebound(uri, headers, &self.own_names, Some(arrival.port)),
         };
-        if self.origins.iter().any(|listed| listed != "*" && Some(listed.as_str()) == page.origin) {
+        let Some(page) = foreign.or_else(rebound) else { return Admission::Full };
+
+        // A page that was loaded from a listed origin names none in a GET request to that origin.
+        let host = headers.get(http::header::HOST).filter(|_| foreign.is_none() && page.origin.is_none());
+        let own_origin = host.and_then(|host| Some(format!("http://{}", host.to_str().ok()?)));
+        if page.origin.or(own_origin.as_deref()).is_some_and(|origin| origin != "*" && self.lists(origin)) {
             Admission::Full
-        } else if !allows(&self.origins, "*") {
+        } else if !self.lists("*") {
             Admission::Unlisted(page)
-        } else if has_certificate {
+        } else if arrival.has_certificate {
             Admission::TokenOnly(page)
         } else {
             Admission::Full
         }
+    }
+
+    fn lists(&self, origin: &str) -> bool {
+        self.origins.iter().any(|listed| listed == origin)
     }
 
     /// etcd's error response if the request's host is not allowed.
@@ -62,7 +97,7 @@ impl Access {
         let named = headers.get(http::header::HOST).map_or("".into(), |host| String::from_utf8_lossy(host.as_bytes()));
         // As in Go, a full URL in the request line takes precedence over the header.
         let host = hostname(uri.authority().map_or(&named, |authority| authority.as_str()));
-        if allows(&self.hosts, host) {
+        if self.hosts.is_empty() || self.hosts.iter().any(|allowed| allowed == "*" || allowed == host) {
             return None;
         }
         // No name in the DNS is longer.
@@ -83,11 +118,11 @@ impl Access {
 
     /// The value of `Access-Control-Allow-Origin`; `None` if the request's origin is not allowed.
     pub fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        if allows(&self.origins, "*") {
+        if self.lists("*") {
             return Some(HeaderValue::from_static("*"));
         }
         let origin = headers.get(http::header::ORIGIN)?;
-        origin.to_str().is_ok_and(|text| allows(&self.origins, text)).then(|| origin.clone())
+        origin.to_str().is_ok_and(|text| self.lists(text)).then(|| origin.clone())
     }
 }
 
@@ -100,10 +135,6 @@ pub fn allow_origin(headers: &mut HeaderMap, origin: HeaderValue) {
         headers.insert(name, HeaderValue::from_static(value));
     }
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-}
-
-fn allows(listed: &[String], name: &str) -> bool {
-    listed.is_empty() || listed.iter().any(|allowed| allowed == "*" || allowed == name)
 }
 
 /// The host without its port, and without the brackets of an IPv6 address that has a port.
@@ -156,6 +187,8 @@ mod tests {
         assert_eq!(of("https://good.example:8443"), Some(HeaderValue::from_static("https://good.example:8443")));
         assert_eq!(of("https://evil.example"), None);
         assert_eq!(access.allowed_origin(&HeaderMap::new()), None);
-        assert_eq!(Access::default().allowed_origin(&HeaderMap::new()), Some(HeaderValue::from_static("*")));
+        assert_eq!(Access::default().allowed_origin(&HeaderMap::new()), None);
+        let open = Access::new(&["*".to_owned()], &[]);
+        assert_eq!(open.allowed_origin(&HeaderMap::new()), Some(HeaderValue::from_static("*")));
     }
 }

@@ -61,6 +61,8 @@ impl Port {
 pub struct ConnectionInfo {
     pub serves: PortContent,
     pub remote: Option<SocketAddr>,
+    /// The port that the client has connected to; 0 for a Unix socket.
+    pub local_port: u16,
     /// The connection uses TLS.
     pub is_secure: bool,
     /// The client presented a certificate, which was verified.

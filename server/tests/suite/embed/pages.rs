@@ -24,7 +24,7 @@ fn pages_return_etcds_responses() {
         ] {
             let (code, head, found) = http1(&client.address, "GET", target).await;
             assert_eq!((code, found.as_str()), (200, body), "{target}");
-            assert!(head.contains("access-control-allow-origin: *"), "{head}");
+            assert!(!head.contains("access-control-allow-origin"), "{head}");
         }
         for (method, target, code) in [
             ("POST", "/health", 405),

@@ -180,8 +180,92 @@ fn a_restricted_cors_covers_every_way_in() {
         for (origin, code) in [("Origin: https://other", 403), ("Origin: https://listed", 200)] {
             assert_eq!(http1_with(&metrics, "GET", "/metrics", &[origin], "").await.0, code);
         }
-        let unrestricted = start(&world, "");
+        let unrestricted = start(&world, "--cors=*");
         assert_eq!(Browser::new(&world, unrestricted.url(), None).open_ways(OTHER).await, 5);
+    });
+}
+
+#[test]
+fn by_default_no_page_of_another_origin_gets_in() {
+    run(async {
+        let world = World::new();
+        let member = start(&world, "");
+        let browser = Browser::new(&world, member.url(), None);
+        for headers in FOREIGN {
+            assert_eq!(browser.open_ways(headers).await, 0, "{headers:?}");
+        }
+        assert_eq!(browser.http1("OPTIONS /v3/kv/put", OTHER, "").await, 403);
+        assert_eq!(browser.count_keys().await, 0);
+        assert_eq!((browser.open_ways(OWN).await, browser.open_ways(&[]).await), (5, 5));
+    });
+}
+
+/// The status code of a request without TLS. `headers` are separated by `|`, and `PORT` is the port of `address`.
+async fn plain_status(address: SocketAddr, request: &str, headers: &str) -> u16 {
+    let headers = headers.replace("PORT", &address.port().to_string()).replace('|', "\r\n");
+    let body = if request.starts_with("POST") { PUT } else { "" };
+    let text = format!("{request} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let mut socket = BufReader::new(TcpStream::connect(address).await.expect("the port is open"));
+    socket.write_all(text.as_bytes()).await.expect("sent");
+    let mut line = String::new();
+    socket.read_line(&mut line).await.expect("a response");
+    line[9..12].parse().expect("a status code")
+}
+
+#[test]
+fn cve_2018_5702_a_rebound_page_is_rejected_by_default_and_a_reverse_proxy_is_not() {
+    run(async {
+        let world = World::new();
+        let metrics = kvorum_testkit::ports::free_address().to_string();
+        let flags = format!("--listen-metrics-urls=http://{metrics} --advertise-client-urls=http://own.example:1");
+        let member = with_flags(&world, &flags, process::Member::start);
+        let client = address(member.url());
+        let page = |host: &str| format!("Host: {host}|Origin: http://{host}");
+        let rebound = page("site.example:PORT");
+
+        for (headers, code) in [
+            (rebound.clone(), 403),
+            (format!("{rebound}|Sec-Fetch-Site: same-origin"), 403),
+            (format!("{rebound}|Kvorum-Console: 1|X-Forwarded-Host: localhost"), 403),
+            ("Host: site.example:PORT|Origin: null|Kvorum-Console: 1".to_owned(), 403),
+            (page("localhost.site.example:PORT"), 403),
+            // Through a forwarded port.
+            (format!("{}|Connection: keep-alive|Kvorum-Console: 1", page("site.example:1")), 403),
+            ("Host: 127.0.0.1:PORT|Origin: http://site.example".to_owned(), 403),
+            // Programs, and the member's own pages.
+            ("Host: site.example:PORT".to_owned(), 200),
+            ("Host: site.example:PORT|Accept-Language: *|Sec-Fetch-Mode: cors".to_owned(), 200),
+            (page("localhost:PORT"), 200),
+            (page("[::1]:PORT"), 200),
+            (page("own.example:PORT"), 200),
+            (page("etcd.default.svc:PORT"), 200),
+            // Reverse proxies with and without TLS, which keep or replace the host.
+            ("Host: front.example|Origin: https://front.example|Sec-Fetch-Site: same-origin".to_owned(), 200),
+            ("Host: 127.0.0.1:PORT|Origin: https://front.example|Sec-Fetch-Site: same-origin".to_owned(), 200),
+            (format!("{}|Connection: close|Kvorum-Console: 1", page("front.example")), 200),
+            ("Host: 127.0.0.1:PORT|Origin: http://front.example|Kvorum-Console: 1".to_owned(), 200),
+        ] {
+            assert_eq!(plain_status(client, "POST /v3/kv/put", &headers).await, code, "{headers}");
+        }
+        let upgrade: String = UPGRADE.iter().map(|(name, value)| format!("|{name}: {value}")).collect();
+        for (page, code) in [(rebound, 403), (page("127.0.0.1:PORT"), 101), (page("etcd:PORT"), 101)] {
+            assert_eq!(plain_status(client, "GET /v3/watch", &(page + &upgrade)).await, code);
+        }
+
+        // A page's GET to its own origin names no origin.
+        let proxy =
+            with_flags(&world, "", |program, flags| Proxy::start(program, "grpc-proxy", &[member.url()], flags));
+        for (port, request) in [
+            (client, "GET /metrics"),
+            (address(&format!("http://{metrics}")), "GET /metrics"),
+            (address(member.peer_url()), "GET /members"),
+            (address(&format!("http://{}", proxy.address())), "GET /proxy/metrics"),
+        ] {
+            for (headers, code) in [("|Accept-Language: en", 403), ("|Origin: http://other.example", 403), ("", 200)] {
+                let headers = format!("Host: site.example:PORT{headers}");
+                assert_eq!(plain_status(port, request, &headers).await, code, "{port} {headers}");
+            }
+        }
     });
 }
 
@@ -189,7 +273,7 @@ fn a_restricted_cors_covers_every_way_in() {
 fn with_authentication_a_page_acts_only_with_its_token() {
     run(async {
         let world = World::new();
-        let member = start(&world, &format!("{TRUSTING} --client-cert-auth"));
+        let member = start(&world, &format!("{TRUSTING} --client-cert-auth --cors=*"));
         // The gateway refuses certificates with a name.
         let [root, nameless] = ["root", ""].map(|name| Browser::new(&world, member.url(), Some(name)));
         root.enable_authentication().await;
@@ -220,7 +304,7 @@ fn a_page_cannot_hold_a_call_open_until_authentication_is_disabled() {
     use tokio_tungstenite::tungstenite::protocol::Role;
     run(async {
         let world = World::new();
-        let member = start(&world, &format!("{TRUSTING} --client-cert-auth"));
+        let member = start(&world, &format!("{TRUSTING} --client-cert-auth --cors=*"));
         let [root, nameless] = ["root", ""].map(|name| Browser::new(&world, member.url(), Some(name)));
         root.enable_authentication().await;
         let mut sockets = Vec::new();
