@@ -72,8 +72,7 @@ pub(super) struct Values {
     pub tentative_old_names: Vec<(OldName, String)>,
     /// The settings of the command line, in their order.
     pub arguments: Vec<Setting>,
-    /// The settings that [`tentative`](super::tentative) applies later. Of several for one flag, the first has
-    /// precedence.
+    /// The variables that [`tentative`](super::tentative) applies later.
     pub tentative: Vec<Setting>,
     pub unused: Vec<Unused>,
     /// The first argument that is not a flag, if any.
@@ -375,8 +374,12 @@ fn unused_variable(variable: &str, value: &str) -> Option<Notice> {
     } else {
         format!("--{} has precedence", flag.name)
     };
+    Some(ignored_variable(variable, reason))
+}
+
+pub(super) fn ignored_variable(variable: &str, reason: String) -> Notice {
     let fields = vec![("environment-variable", LogValue::text(variable)), ("ignored-because", LogValue::Text(reason))];
-    Some(Notice::new(Level::Warn, "ignored an environment variable", fields))
+    Notice::new(Level::Warn, "ignored an environment variable", fields)
 }
 
 #[cfg(test)]

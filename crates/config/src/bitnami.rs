@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use kvorum_base::golang::parse_bool;
+use kvorum_base::golang::io_error_text;
 use kvorum_telemetry::log::is_started_as_etcd;
 
 use super::arguments::Values;
@@ -50,11 +50,8 @@ const CONFIG_FILE: &str = "opt/bitnami/etcd/conf/etcd.yaml";
 pub(super) enum BitnamiError {
     #[error("set {PASSWORD}, or {ALLOW_NONE}=yes to let everybody read and write")]
     NoPassword,
-    #[error(
-        "authentication cannot be enabled: check that root's password has 1 to 72 bytes, that its file is readable, \
-         and that `require-auth` is `true` wherever it is set"
-    )]
-    UnusedPassword,
+    #[error("{variable}: cannot read {path}: {reason}. Correct the file, or unset the variable")]
+    File { variable: String, path: String, reason: String },
     #[error("ETCD_START_FROM_SNAPSHOT is not supported: first run `etcdutl snapshot restore FILE --data-dir {0}`")]
     Snapshot(String),
 }
@@ -63,22 +60,13 @@ pub(super) enum BitnamiError {
 #[derive(Default)]
 pub(super) struct Demands {
     pub root_password: Option<Password>,
-    /// Root has a password, and `--require-auth` is not turned off.
-    needs_authentication: bool,
     /// Bitnami's image would restore a snapshot into an empty data directory.
     needs_data: bool,
 }
 
 impl Demands {
-    /// Refuses the settings of a configuration file if they would leave the store open, or empty.
-    pub fn check_file(&self, of_file: &Values) -> Result<(), BitnamiError> {
-        if self.needs_authentication && !of_file.get::<bool>(&flags::REQUIRE_AUTH) {
-            return Err(BitnamiError::UnusedPassword);
-        }
-        self.check_data_dir(of_file.data_dir())
-    }
-
-    fn check_data_dir(&self, data_dir: String) -> Result<(), BitnamiError> {
+    /// Refuses a data directory that would leave the store empty.
+    pub fn check_data_dir(&self, data_dir: String) -> Result<(), BitnamiError> {
         if self.needs_data && Contents::of(data_dir.as_ref()) == Contents::Nothing {
             return Err(BitnamiError::Snapshot(data_dir));
         }
@@ -98,7 +86,7 @@ pub(super) fn translate(
         return Ok(Demands::default());
     };
 
-    FROM_FILES.iter().for_each(|name| settings.read_from_file(name));
+    FROM_FILES.iter().try_for_each(|name| settings.read_from_file(name))?;
     let is_flag = |name: &String| command_line.arguments.iter().any(|given| variable_of(given.flag.name) == *name);
     for (name, value) in settings.environment.clone() {
         let translated = name.strip_prefix("ETCD_CFG_").map(variable_of_key);
@@ -164,34 +152,33 @@ impl Settings<'_> {
         chosen
     }
 
-    /// Bitnami's image goes on without a file that it cannot read. Its variable then stays, and is logged as unknown.
-    fn read_from_file(&mut self, name: &str) {
-        let file_variable = format!("{name}_FILE");
-        if let Some(text) = self.variable(&file_variable).and_then(|path| std::fs::read_to_string(path).ok()) {
-            self.take(&file_variable);
-            self.set(name.to_owned(), text.trim_end_matches('\n'));
-        }
+    /// Bitnami's image goes on without a file that it cannot read, and so without the TLS that the file asks for. White
+    /// space around a value is invisible in an editor, but would give a member another cluster id than its peers.
+    fn read_from_file(&mut self, name: &str) -> Result<(), BitnamiError> {
+        let variable = format!("{name}_FILE");
+        let Some(path) = self.take(&variable) else { return Ok(()) };
+        let text = std::fs::read_to_string(&path).map_err(|error| io_error_text(&error));
+        let reason = match text.as_deref().map(|text| text.trim_start_matches('\u{feff}').trim()) {
+            Ok("") => "it is empty".to_owned(),
+            Ok(value) => {
+                self.set(name.to_owned(), value);
+                return Ok(());
+            }
+            Err(reason) => reason.clone(),
+        };
+        Err(BitnamiError::File { variable, path, reason })
     }
 
     fn take_demands(&mut self) -> Demands {
         let root_password = self.take(PASSWORD).map(Password);
         let file = self.take(PASSWORD_FILE);
-        let needs_authentication = (root_password.is_some() || file.is_some()) && !self.declines_authentication();
-        if needs_authentication {
+        if root_password.is_some() || file.is_some() {
             self.set_default(&flags::REQUIRE_AUTH, "true");
         }
         if let Some(file) = file {
             self.set_default(&flags::ROOT_PASSWORD_FILE, &file);
         }
-        Demands { root_password, needs_authentication, needs_data: self.is_yes("ETCD_START_FROM_SNAPSHOT") }
-    }
-
-    fn declines_authentication(&self) -> bool {
-        if self.command_line.is_given(&flags::REQUIRE_AUTH) {
-            return !self.command_line.get::<bool>(&flags::REQUIRE_AUTH);
-        }
-        self.variable(&variable_of(flags::REQUIRE_AUTH.name))
-            .is_some_and(|value| matches!(parse_bool(&value), Ok(false)))
+        Demands { root_password, needs_data: self.is_yes("ETCD_START_FROM_SNAPSHOT") }
     }
 
     fn variable(&self, name: &str) -> Option<String> {

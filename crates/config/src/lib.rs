@@ -4,9 +4,9 @@
 //! `flags` declares the flags, `types` has the settings, `parsing` fills the settings from the flags, and `validation`
 //! checks them.
 //!
-//! A doubtful setting does not stop a start. If etcd would ignore the setting, it is `tentative`, and applies only if
-//! the member can start with it. If it guards access or data and is not in effect, it is a [`Misconfiguration`]. All
-//! log lines about settings are a [`Notice`], because logging is not set up yet.
+//! A variable that etcd would ignore is `tentative`, and applies only if the member can start with it. A setting that
+//! guards access or data and is not in effect is a [`Misconfiguration`], which stops the start if the member would lack
+//! authentication, TLS or encryption. All log lines about settings are a [`Notice`], because logging is not set up yet.
 //!
 //! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the folder of
 //! `--certs-dir`, and the machine's address and memory if a default depends on them. Before it applies a setting with

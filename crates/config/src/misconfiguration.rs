@@ -15,10 +15,10 @@ use kvorum_base::golang::quote;
 use kvorum_telemetry::log::{Level, Value};
 
 use self::flaws::Flaw;
-use super::Notice;
 use super::file_names::place_of;
 use super::flags::{self, Flag};
 use super::variable_names::variable_of;
+use super::{ConfigError, Notice, error};
 
 /// The field that marks a log line as a misconfiguration.
 const CAUSE: &str = "cause";
@@ -30,6 +30,8 @@ pub struct Misconfiguration {
     pub(super) flag: &'static str,
     pub(super) source: Source,
     pub(super) reason: Reason,
+    /// The member would lack authentication, TLS or encryption that the setting asks for.
+    pub(super) stops_start: bool,
 }
 
 /// Where a setting was given.
@@ -77,7 +79,15 @@ pub(super) enum Reason {
 
 impl Misconfiguration {
     pub(super) fn of(flag: &'static str, reason: Reason) -> Self {
-        Self { flag, source: Source::Flag, reason }
+        Self { flag, source: Source::Flag, reason, stops_start: false }
+    }
+
+    /// Fails if the member must not start with this misconfiguration.
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
+        if !self.stops_start {
+            return Ok(());
+        }
+        error(format!("{}. The member does not start without this protection: {}", self.problem(), self.remedy()))
     }
 
     /// Whether the member has no archive, because the value of `--archive` names no usable place.

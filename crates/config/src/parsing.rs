@@ -44,7 +44,7 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<C
 }
 
 /// Like [`parse`], but a rejection also names the [`Mistake`], so that the caller can give advice. `start_check` is
-/// used to try out the settings that must not stop a start, such as the flags beside a configuration file.
+/// used to try out the settings that must not stop a start, such as `ETCD_ARCHIVE`.
 pub fn parse_with_mistake(
     arguments: &[String],
     environment: &[(String, String)],
@@ -77,9 +77,9 @@ pub fn parse_with_mistake(
         let mut notices = Vec::new();
         let (mut of_file, extras) = read_content(&path, &read_file(&path)?, &mut notices)?;
         of_file.root_password = values.root_password.take();
-        notices.extend(beside_file::record(&mut of_file, &path, values, &environment));
-        notices.extend(tentative::apply(&mut of_file, Some(&extras), start_check));
-        if let Err(error) = demands.check_file(&of_file) {
+        beside_file::apply(&mut of_file, &path, values, &environment, &mut notices)?;
+        notices.extend(tentative::apply(&mut of_file, &extras, start_check));
+        if let Err(error) = demands.check_data_dir(of_file.data_dir()) {
             return Err(Failure::refused(error.to_string(), notices).into());
         }
         return finish(of_file, &extras, notices);
@@ -95,8 +95,9 @@ pub fn parse_with_mistake(
         !special
     });
     values.read_environment(&environment, &mut notices)?;
-    notices.extend(tentative::apply(&mut values, None, start_check));
-    finish(values, &file::FileOnlySettings::default(), notices)
+    let extras = file::FileOnlySettings::default();
+    notices.extend(tentative::apply(&mut values, &extras, start_check));
+    finish(values, &extras, notices)
 }
 
 /// The path from `--config-file` or `ETCD_CONFIG_FILE`.
@@ -156,7 +157,8 @@ fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<
     });
     // A misconfiguration may also explain why the start is refused.
     let misconfigurations = review::misconfigurations(&mut values, &mut notices);
-    match prepared.and_then(|()| Config::from_values(&values, extras, log.clone())) {
+    let config = prepared.and_then(|()| Config::from_values(&values, extras, log.clone()));
+    match config.and_then(|config| misconfigurations.iter().try_for_each(Misconfiguration::check).map(|()| config)) {
         Ok(mut config) => {
             config.misconfigured_input = misconfigurations;
             notices.extend(config.advertise_default_host(&values.get(&flags::INITIAL_CLUSTER), default_host::find));

@@ -1,7 +1,8 @@
 //! Compares the settings that were given with the values in effect, and lists the misconfigurations.
 //!
 //! The readers of flags, variables and files only record what they did not apply. One rule here judges all of that: a
-//! setting is a misconfiguration if it asks for a protection, and its flag ends up with another value.
+//! setting is a misconfiguration if it asks for a protection, and its flag ends up with another value. If that
+//! leaves the member without authentication, TLS or encryption, the misconfiguration stops the start.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +15,7 @@ use super::misconfiguration::guards::{Content, meant_bool};
 use super::misconfiguration::{Misconfiguration, Reason, Source};
 use super::packages::names_package;
 use super::setting::{Setting, Unused};
-use super::tls::{CLIENT_FLAGS, PEER_FLAGS};
+use super::tls::{CLIENT_FLAGS, PEER_FLAGS, TlsFlags};
 use super::variable_names::variable_of;
 use super::{Notice, certs_dir};
 
@@ -25,7 +26,8 @@ pub(super) fn misconfigurations(values: &mut Values, notices: &mut Vec<Notice>) 
     for Unused { setting, reason, notice } in std::mem::take(&mut values.unused) {
         if is_missed(&setting, &reason, values) {
             notices.retain(|other| Some(other) != notice.as_ref());
-            found.push(Misconfiguration { flag: setting.flag.name, source: setting.source, reason });
+            let stops_start = leaves_unprotected(&setting, &reason, values);
+            found.push(Misconfiguration { flag: setting.flag.name, source: setting.source, reason, stops_start });
         }
     }
 
@@ -51,6 +53,31 @@ fn is_missed(setting: &Setting, reason: &Reason, values: &Values) -> bool {
         _ => flag.asks_for_protection(text) && !is_in_effect(flag, text, values),
     };
     is_lost && !is_replaced_preset(setting, reason, values) && !belongs_to_script(setting, values)
+}
+
+/// Whether a missed setting asks for authentication, TLS or encryption, and nothing else provides it.
+fn leaves_unprotected(Setting { flag, source, .. }: &Setting, reason: &Reason, values: &Values) -> bool {
+    // Scripts keep the files of their clients in names such as `ETCD_CA_FILE` and `ETCD_CERTS_DIR`.
+    let may_be_of_script = flag.kind == Kind::Text
+        && matches!(source, Source::Variable(name) if name.starts_with("ETCD_") && *name != variable_of(flag.name));
+    let is_asked_for = match reason {
+        // An empty value asks for nothing, and a later flag is how an operator takes a setting back.
+        Reason::Empty | Reason::OverriddenByFlag => false,
+        Reason::Repeated => *source != Source::Flag,
+        _ => !may_be_of_script,
+    };
+    is_asked_for && flag.is_protection() && values.is_default(flag) && !is_needless(flag, values)
+}
+
+/// Whether other flags give the protection of `flag`, or there is nothing that it could protect.
+fn is_needless(flag: &Flag, values: &Values) -> bool {
+    let is_replaced = |side: &TlsFlags| {
+        (flag.is(&side.auto_tls) && side.has_certificate(values))
+            || (flag.is(&side.client_cert_auth) && !values.get(&side.trusted_ca_file).is_empty())
+    };
+    let has_no_discovery =
+        flag.is(&flags::DISCOVERY_INSECURE_TRANSPORT) && values.is_default(&flags::DISCOVERY_ENDPOINTS);
+    [CLIENT_FLAGS, PEER_FLAGS].iter().any(is_replaced) || lacking(flag, values).is_some() || has_no_discovery
 }
 
 /// Whether `flag` names the authorities whose certificates a port with TLS would demand, and nothing else makes the

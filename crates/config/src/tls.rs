@@ -139,6 +139,7 @@ impl Config {
                 side.check_enforced()?;
             }
             side.check_files()?;
+            side.misconfiguration().as_ref().map_or(Ok(()), Misconfiguration::check)?;
         }
         let has_certificate = |options: &TlsOptions, auto| auto || !options.is_empty();
         if let Some(url) = self.listen.listen_peer_urls.iter().find(|url| is_secure(url))
@@ -243,7 +244,10 @@ impl Side<'_> {
 
         let certificate = (!options.is_empty()).then_some(side.cert_file.name);
         let flag = self.certificate_rule().or(demand).or(certificate).or(self.auto.then_some(side.auto_tls.name))?;
-        Some(Misconfiguration::of(flag, Reason::NoTls(self.listen_flag)))
+        // While a cluster changes to TLS, a member needs its certificate and authorities to call the others.
+        let is_for_calling = self.prefix == "peer-" && !options.client_cert_auth && self.certificate_rule().is_none();
+        let stops_start = !is_for_calling && !self.urls.iter().all(|url| is_local(url));
+        Some(Misconfiguration { stops_start, ..Misconfiguration::of(flag, Reason::NoTls(self.listen_flag)) })
     }
 
     /// Refuses options that etcd accepts but does not enforce.

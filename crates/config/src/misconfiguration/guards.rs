@@ -72,7 +72,6 @@ const GUARDS: &[Guard] = {
         row(&flags::ENABLE_GRPC_GATEWAY, WhenOff),
         row(&flags::ENABLE_PPROF, WhenOff),
         row(&flags::CONSOLE, WhenOff),
-        row(&flags::CORS, WhenSet).holding(AllowedPages),
         row(&flags::HOST_WHITELIST, WhenSet).holding(AllowedPages),
         // Certificates.
         row(&flags::TRUSTED_CA_FILE, WhenSet).holding(CertificateCheck),
@@ -95,6 +94,29 @@ const GUARDS: &[Guard] = {
         row(&flags::AVOID_LEADERSHIP, Never),
     ]
 };
+
+/// The flags for authentication, TLS and encryption. A member does not start if one of them was given and is missing.
+const PROTECTIONS: &[Flag] = &[
+    flags::REQUIRE_AUTH.flag,
+    flags::CERTS_DIR.flag,
+    flags::ARCHIVE_RECIPIENT.flag,
+    flags::AUTO_TLS.flag,
+    flags::CERT_FILE.flag,
+    flags::CLIENT_CERT_AUTH.flag,
+    flags::TRUSTED_CA_FILE.flag,
+    flags::CLIENT_CRL_FILE.flag,
+    flags::CLIENT_CERT_ALLOWED_HOSTNAME.flag,
+    flags::PEER_AUTO_TLS.flag,
+    flags::PEER_CERT_FILE.flag,
+    flags::PEER_CLIENT_CERT_AUTH.flag,
+    flags::PEER_TRUSTED_CA_FILE.flag,
+    flags::PEER_CRL_FILE.flag,
+    flags::PEER_CERT_ALLOWED_CN.flag,
+    flags::PEER_CERT_ALLOWED_HOSTNAME.flag,
+    flags::CIPHER_SUITES.flag,
+    flags::TLS_MIN_VERSION.flag,
+    flags::DISCOVERY_INSECURE_TRANSPORT.flag,
+];
 
 const fn row<T>(flag: &TypedFlag<T>, protects: Protects) -> Guard {
     Guard::new(flag.flag, protects)
@@ -129,6 +151,10 @@ impl Flag {
 
     pub(crate) fn is_guard(&self) -> bool {
         self.guard().protects != Protects::Never
+    }
+
+    pub(crate) fn is_protection(&self) -> bool {
+        self.is_in(PROTECTIONS)
     }
 
     pub(crate) fn is_created_path(&self) -> bool {

@@ -52,15 +52,20 @@ fn the_defaults_apply_only_in_the_image_and_with_its_variables() {
 fn values_come_from_files_and_from_the_keys_of_the_tls_sections() {
     let folder = tempfile::tempdir().expect("a folder");
     let root = folder.path();
-    std::fs::write(root.join("yes"), "yes\n").expect("a file");
+    std::fs::write(root.join("yes"), "\u{feff}yes \r\n").expect("a file");
     let variables = format!(
-        "ALLOW_NONE_AUTHENTICATION_FILE={0}/yes ETCD_NAME=a ETCD_NAME_FILE={0}/yes ETCD_LOG_LEVEL_FILE={0}/missing \
-         ETCD_CFG_CLIENT_AUTO_TLS=true",
+        "ALLOW_NONE_AUTHENTICATION_FILE={0}/yes ETCD_NAME=a ETCD_NAME_FILE={0}/yes \
+         ETCD_CFG_CLIENT_AUTO_TLS=true ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379",
         root.display()
     );
     let config = in_image(root, "", &variables).expect("it is valid");
     assert_eq!((&*config.name, config.listen.client_auto_tls), ("yes", true));
-    assert_eq!(urls::join(&config.listen.listen_client_urls), "http://0.0.0.0:2379");
+
+    std::fs::write(root.join("empty"), "\n").expect("a file");
+    for name in ["missing", "empty"] {
+        let outcome = in_image(root, "", &format!("{OPEN} ETCD_CLIENT_CERT_AUTH_FILE={}/{name}", root.display()));
+        assert!(outcome.is_err_and(|error| error.contains("ETCD_CLIENT_CERT_AUTH_FILE: cannot read")), "{name}");
+    }
 }
 
 #[test]
@@ -81,10 +86,12 @@ fn a_password_or_the_consent_to_have_none_is_required() {
     fs::create_dir_all(&conf).and_then(|()| fs::write(conf.join("etcd.yaml"), "bcrypt-cost: 5")).expect("a file");
     assert_eq!(auth(&both), Ok(AuthConfig { bcrypt_cost: 5, ..plain }));
     let unusable = |further: &str| auth(&format!("ETCD_ROOT_PASSWORD_FILE=/missing {further}"));
-    for further in ["", "KVORUM_REQUIRE_AUTH=true", "KVORUM_REQUIRE_AUTH=yes"] {
-        assert!(unusable(further).is_err_and(|error| error.contains("cannot be enabled")), "{further}");
-    }
+    // The server refuses a start without that file.
+    assert!(unusable("").is_ok_and(|auth| auth.is_required));
+    assert!(unusable("KVORUM_REQUIRE_AUTH=yes").is_err_and(|error| error.contains("invalid value")));
     assert!(unusable("KVORUM_REQUIRE_AUTH=false").is_ok_and(|auth| !auth.is_required));
+    fs::write(conf.join("etcd.yaml"), "require-auth: false").expect("a file");
+    assert!(auth(&both).is_err_and(|error| error.contains("does not start without")));
 }
 
 #[test]

@@ -154,7 +154,8 @@ fn what_does_not_count_in_a_file_causes_a_warning() {
 fn a_misplaced_tls_setting_is_refused_only_if_its_protection_is_missing() {
     let tls = "listen-client-urls: https://127.0.0.1:1\nclient-transport-security:\n  cert-file: c\n  key-file: k\n";
     for (lines, remedy) in [
-        ("client-cert-auth: false\ntrusted-ca-file:\npeer-client-cert-auth: true", None),
+        ("client-cert-auth: false\ntrusted-ca-file:", None),
+        ("peer-client-cert-auth: true", Some("write client-cert-auth in the section peer-transport-security")),
         ("  comment: a\n  ca-file: ''", None),
         ("  ca-file: a\n  trusted-ca-file: a\nclient-cert-auth: true", None),
         ("  trusted-ca-file: a\n  crl-file: a\nClientTLSInfo: {CRLFile: a}", None),

@@ -221,12 +221,6 @@ fn a_configuration_file_that_is_not_read_is_reported() {
 }
 
 #[test]
-fn a_password_in_place_of_its_file_is_not_shown() {
-    let (_, found) = outcome("--require-auth --root-password-file=SECRET", &[], "name: m");
-    assert!(found[0].contains("--root-password-file") && !found.concat().contains("SECRET"), "{found:?}");
-}
-
-#[test]
 fn every_flag_that_etcd_lacks_applies_beside_a_file() {
     let certificates = Folder::new();
     for name in ["ca.crt", "member-default.crt", "member-default.key"] {
@@ -253,20 +247,59 @@ fn every_flag_that_etcd_lacks_applies_beside_a_file() {
 }
 
 #[test]
-fn nothing_beside_a_file_stops_its_start() {
-    let file = "listen-client-urls: http://127.0.0.1:1";
+fn an_unusable_setting_beside_a_file_stops_the_start_as_it_does_without_one() {
     for (line, variable) in [
-        ("--require-auth", ("A", "")),
-        ("--root-password-file=p", ("A", "")),
         ("--certs-dir=/no/folder", ("A", "")),
         ("--archive=/a --archive-recipient=", ("A", "")),
         ("", ("KVORUM_REQUIRE_AUTH", "true\r")),
         ("", ("KVORUM_AUDIT_LOG_FAILURE", "stop")),
+        ("", ("KVORUM_CERTS_DIR", "/no/folder")),
         ("", ("ETCD_CERTS_DIR", "/no/folder")),
     ] {
+        for file in ["", "name: m"] {
+            assert!(outcome(line, &[variable], file).0.is_none(), "{line} {variable:?} {file}");
+        }
+    }
+    // The server refuses these settings.
+    let (config, _) = outcome("--require-auth --root-password-file=SECRET", &[], "name: m");
+    assert!(config.is_some_and(|config| config.auth.is_required && start_check(&config).is_err()));
+}
+
+#[test]
+fn no_member_starts_without_a_protection_that_was_asked_for() {
+    let open = "--advertise-client-urls=http://a:1 --listen-client-urls=http://0.0.0.0:1";
+    let none = ("A", "");
+    for (line, variable, file) in [
+        ("--require-auth", none, "require-auth: false"),
+        ("", ("KVORUM_REQUIRE_AUTH", "true"), "require-auth: false"),
+        ("", ("ETCD_REQUIRE_AUTH", "true"), ""),
+        ("", ("KVORUM_CERT_FILE", "c"), ""),
+        ("--name --require-auth", none, ""),
+        ("", none, "require_auth: true"),
+        ("", none, "name: m\n---\nrequire-auth: true"),
+        ("", none, "require-auth: true\nrequire-auth: false"),
+        ("--cert-file=c --key-file=k", none, "name: m"),
+        ("--peer-auto-tls", none, "name: m"),
+        ("", ("ETCD_CLIENT_CERT_AUTH", "true"), "client-transport-security: {auto-tls: true}"),
+        ("", ("ETCD_TLS_MIN_VERSION", "TLS1.3"), "name: m"),
+        ("", none, "archive: /a\narchive_recipient: [age1]"),
+        (&format!("{open} --auto-tls"), none, ""),
+        (&format!("{open} --cert-file=c --key-file=k --client-cert-auth"), none, ""),
+        ("--listen-peer-urls=http://0.0.0.0:2 --peer-client-cert-auth", none, ""),
+    ] {
+        assert!(outcome(line, &[variable], file).0.is_none(), "{line} {variable:?} {file}");
+    }
+
+    for (line, variable, file) in [
+        ("--require-auth=false", ("KVORUM_REQUIRE_AUTH", "true"), ""),
+        ("--cert-file=other --auto-tls", none, "client-transport-security: {cert-file: c, key-file: k}"),
+        ("--client-cert-auth", none, "client-transport-security: {trusted-ca-file: a}"),
+        ("", ("ETCD_CA_FILE", "for a script"), ""),
+        ("", ("ETCD_ARCHIVE_RECIPIENTS", "age1"), ""),
+        ("--listen-peer-urls=http://0.0.0.0:2 --peer-cert-file=c --peer-key-file=k", none, ""),
+    ] {
         let (config, found) = outcome(line, &[variable], file);
-        assert!(config.is_some_and(|config| config.archive.is_none()), "{line} {variable:?}");
-        assert!(found[0].contains("because it would stop the start"), "{line} {variable:?}: {found:?}");
+        assert!(config.is_some() && !found.is_empty(), "{line} {variable:?} {file}");
     }
 }
 
@@ -299,7 +332,7 @@ fn what_is_plainly_not_meant_is_reported() {
     }
     assert_reported("", &[("ETCD_CONFIG_FILE", "other.yml")], "name: m", &["overridden by --config-file"]);
     assert_reported("", &[("KVORUM_CONFIG_FILE", "etcd.yml")], "", &["rename it to ETCD_CONFIG_FILE"]);
-    assert_reported("", &[("ETCD_CERTS_DIR", "/no/folder")], "", &["rename it to KVORUM_CERTS_DIR"]);
+    assert_reported("", &[("ETCD_CERTS_DIR", env!("CARGO_MANIFEST_DIR"))], "", &["rename it to KVORUM_CERTS_DIR"]);
     assert_reported("", &[("ETCD_AUTO_REPAIR", "no"), ("KVORUM_AUTO_REPAIR", "true")], "", &["KVORUM_AUTO_REPAIR"]);
     assert_reported("", &[("ETCD_DATA_DIR", "/var/lib/kvorum")], "name: m", &["write data-dir at the top level"]);
 }

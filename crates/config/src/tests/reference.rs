@@ -12,7 +12,7 @@ also be set by an
 environment variable, such as `ETCD_DATA_DIR` for `--data-dir`, or in a YAML file, under its name without the `--`:
 `kvorum --config-file kvorum.yaml`. Beside a file, etcd's flags and their variables are ignored, as in etcd. The flags \
 under
-[Kvorum](#kvorum) and their variables apply, unless the file sets them or the member could not start with them.
+[Kvorum](#kvorum) and their variables apply, unless the file sets them.
 
 A file is read as etcd reads it. Names may be in any letter case, durations are nanoseconds, and TLS settings are in \
 the sections
@@ -33,8 +33,16 @@ last value counts, but `--archive-recipient` and `--feature-gates` add to their 
 
 ## Settings that are not in effect
 
-If a setting that guards access or data is not in effect, the member starts and says so. Its log and `kvorum --check` \
-have a warning with
+**A member does not start without the authentication, TLS or encryption that a setting asks for**, whether that \
+setting is misspelled, in the
+wrong place, or overridden by the configuration file. Nor does it start with certificates for clients, or a demand for \
+certificates, if other
+machines can reach the port and none of its URLs has TLS. An empty value asks for nothing, and a later flag may take a \
+setting back. A path in
+a variable that etcd lacks, such as `ETCD_CA_FILE`, may belong to a script, and stops no start.
+
+If any other setting that guards access or data is not in effect, the member starts and says so. Its log and \
+`kvorum --check` have a warning with
 the right form, and `kvorumctl why` reports a [`misconfiguration`](causes.md) until you correct it and restart the \
 member. These settings
 are the flags under Security, Auth and Kvorum, except those for tuning; the data directories and the listen URLs for \
@@ -46,7 +54,6 @@ switches such as `--enable-pprof=false`.
 | a wrong name or place | `ETCD_REQUIRE_AUTH`; `require_auth`; `client-cert-auth` outside of its section |
 | overridden | `--client-cert-auth` beside a file that lacks it; a flag or a name in the file twice, with different \
 values |
-| unusable beside a file | `--require-auth` without `--root-password-file` or client certificates |
 | an empty value | `--certs-dir=$UNSET`; `KVORUM_ARCHIVE=`; `require-auth:` in a file; \
 `--name $UNSET --require-auth`, where the second flag becomes the name |
 | no effect | certificates although no port has TLS; `--client-cert-auth` with an `http://` URL that other machines \

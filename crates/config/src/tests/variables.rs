@@ -4,6 +4,7 @@ use kvorum_testkit::Folder;
 use kvorum_testkit::certificates::{Authority, write};
 
 use super::*;
+use crate::flags;
 use crate::variable_names::{BORROWING_FLAGS, etcd_name};
 
 /// Stands for the server's check: it refuses the archive and the recipient `unusable`.
@@ -38,7 +39,7 @@ const COMPLETE: [&str; 3] = ["ca.crt", "member-default.crt", "member-default.key
 
 #[test]
 fn no_value_of_a_script_stops_a_start() {
-    for variable in BORROWING_FLAGS.map(|flag| etcd_name(flag.name)) {
+    for variable in BORROWING_FLAGS.iter().filter(|flag| !flag.is(&flags::CERTS_DIR)).map(|flag| etcd_name(flag.name)) {
         for value in ["/dev/ttyS0", "30", "64MB", "yes", "unusable", "\u{fffd}"] {
             let (config, _) = started("", &[(&variable, value)]);
             assert_eq!(start_check(&config), Ok(()), "{variable}={value}");
@@ -67,7 +68,6 @@ fn a_folder_of_certificates_counts_if_the_member_can_start_with_it() {
 
     let (_folder, without_key) = certificates("a script", &COMPLETE[..2]);
     for (line, path) in [
-        ("", "/no/folder"),
         ("", &without_key),
         ("--name other", &path),
         ("--cert-file c --key-file k", &path),
@@ -93,8 +93,7 @@ fn a_folder_from_kvorumutl_never_leads_to_a_start_without_tls() {
 #[test]
 fn an_unusable_recipient_never_leads_to_an_unencrypted_archive() {
     let recipient = ("ETCD_ARCHIVE_RECIPIENT", "unusable");
-    let (config, ignored) = started("", &[("ETCD_ARCHIVE", "backups"), recipient]);
-    assert_eq!((config.archive, ignored), (None, vec![LogValue::text("ETCD_ARCHIVE")]));
+    assert!(start_check(&started("", &[("ETCD_ARCHIVE", "backups"), recipient]).0).is_err());
     assert!(start_check(&started("--archive backups", &[recipient]).0).is_err());
 }
 

@@ -14,13 +14,13 @@ fn the_log_the_check_and_why_give_the_right_form() {
         let mut site = Site::start(&Program::new("m", &tools::kvorum()), 1, &[]).await;
         let member = &mut site.cluster.members[0];
         member.kill();
-        member.set_environment(vec![("ETCD_REQUIRE_AUTH".to_owned(), "true".into())]);
+        member.set_environment(vec![("ETCD_AUTO_RECLAIM".to_owned(), "true".into())]);
         member.restart().expect("it starts");
 
-        let texts = ["ETCD_REQUIRE_AUTH is ignored", "rename it to KVORUM_REQUIRE_AUTH"];
+        let texts = ["ETCD_AUTO_RECLAIM is ignored", "rename it to KVORUM_AUTO_RECLAIM"];
         assert!(texts.iter().all(|text| member.log().contains(text)), "{}", member.log());
         let mut check = command::of(&tools::kvorum());
-        check.arg("--check").env("ETCD_REQUIRE_AUTH", "true").current_dir(&site.home);
+        check.arg("--check").env("ETCD_AUTO_RECLAIM", "true").current_dir(&site.home);
         finish(check, "").check(0, &texts);
         site.run("why -w json").check(10, &[texts[0], texts[1], "misconfiguration"]);
     });
@@ -39,6 +39,9 @@ fn authentication_is_required_beside_a_configuration_file() {
         );
         let file = format!("--config-file={}", write(site.home.path(), "etcd.yml", text).display());
         let password = format!("--root-password-file={}", write(site.home.path(), "password", "secret").display());
+        let missing = format!("--root-password-file={}", site.home.file("missing"));
+        member.set_flags(vec![file.clone(), "--require-auth".to_owned(), missing]);
+        member.restart().expect_err("it does not start without the password");
         member.set_flags(vec![file, "--require-auth".to_owned(), password]);
         member.restart().expect("it starts");
 
