@@ -16,6 +16,7 @@ mod counted_read;
 mod grpc;
 mod incomplete_message;
 mod inflate_turns;
+mod message_boundaries;
 mod payload;
 mod port;
 mod receive_windows;
@@ -23,7 +24,7 @@ mod reply_channel;
 mod socket;
 mod stream_meter;
 
-pub use browser_access::{Access, Admission, NOT_LISTED, NOT_LOGGED_IN, allow_origin};
+pub use browser_access::{Access, Admission, Arrival, NOT_LISTED, NOT_LOGGED_IN, allow_origin};
 pub use call::{Call, deadline_reached};
 pub use call_record::{CallRecord, add_wait};
 pub use counted_read::{measure_process, poll_counted_read};

@@ -103,3 +103,25 @@ fn a_watch_sees_what_is_put_behind_it_on_its_connection() {
         }
     }
 }
+
+/// eetcd decodes one message for each frame.
+#[test]
+fn each_message_of_a_stream_begins_a_frame() {
+    const COUNT: usize = 50;
+    let member = Member::start();
+    let mut client = Client::connect(&member);
+    let renewal = message(&kvorum_api::etcdserverpb::LeaseKeepAliveRequest { id: 7 });
+    let mut requests = open_watch(1);
+    requests.extend((0..COUNT).flat_map(|_| create_watch(1, "key")));
+    requests.extend(frame(HEADERS, END_HEADERS, 3, &head("/etcdserverpb.Lease/LeaseKeepAlive")));
+    requests.extend(frame(DATA, 0, 3, &renewal.repeat(COUNT)));
+    requests.extend(put(5, "key"));
+    client.send_bytes(&requests);
+
+    // Each watcher is created and gets an event, each renewal is answered, and so is the put.
+    for _ in 0..3 * COUNT + 1 {
+        let data = std::iter::repeat_with(|| client.next()).find(|frame| frame.kind == DATA).expect("a frame");
+        let length = u32::from_be_bytes(data.payload[1..5].try_into().expect("four bytes"));
+        assert_eq!(data.payload.len(), 5 + length as usize, "stream {}", data.stream);
+    }
+}

@@ -1,4 +1,8 @@
-//! Each message of a JSON stream is one chunk of HTTP/1.1. `interop` compares the chunks with etcd's.
+//! Each message of a JSON stream is one chunk of HTTP/1.1, or one frame of a WebSocket. `interop` compares the
+//! chunks with etcd's.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
 
 use kvorum_api::etcdserverpb as pb;
 use kvorum_testkit::client::put;
@@ -70,5 +74,56 @@ fn each_blob_of_a_snapshot_and_each_renewal_is_one_chunk() {
         let request = format!(r#"{{"ID":"{}"}}"#, member.client().grant(600).await);
         let mut renewals = Chunks::post(member.url(), "/v3/lease/keepalive", &request.repeat(50));
         assert_eq!(std::iter::from_fn(|| next_result(&mut renewals)).count(), 50);
+    });
+}
+
+/// Opens a WebSocket, and sends a short request.
+fn open_websocket(member: &Member, path: &str, request: &str) -> BufReader<TcpStream> {
+    let socket = TcpStream::connect(member.url().trim_start_matches("http://")).expect("the port is open");
+    socket.set_read_timeout(Some(std::time::Duration::from_secs(60))).expect("the option can be set");
+    let mut socket = BufReader::new(socket);
+    let head = format!(
+        "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+    );
+    socket.get_mut().write_all(head.as_bytes()).expect("sent");
+    assert!((&mut socket).lines().any(|line| line.expect("a line").is_empty()));
+    let frame = [&[0x81, 0x80 | request.len() as u8, 0, 0, 0, 0], request.as_bytes()].concat();
+    socket.get_mut().write_all(&frame).expect("sent");
+    socket
+}
+
+/// Parses the next frame by itself.
+fn next_frame(socket: &mut BufReader<TcpStream>) -> Value {
+    let mut read = |count: usize| {
+        let mut bytes = vec![0; count];
+        socket.read_exact(&mut bytes).expect("a frame");
+        bytes
+    };
+    let head = read(2);
+    assert_eq!(head[0], 0x81, "a frame is a whole text");
+    let length = match head[1] {
+        126 => read(2),
+        127 => read(8),
+        length => vec![length],
+    };
+    let text = read(length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)));
+    assert!(text.ends_with(b"}"));
+    serde_json::from_slice(&text).expect("a frame is one message")
+}
+
+#[test]
+fn a_message_of_a_websocket_is_one_frame() {
+    run(async {
+        let member = start();
+        let mut watch = open_websocket(&member, "/v3/watch", WATCH_ALL);
+        assert_eq!(next_frame(&mut watch)["result"]["created"], true);
+        for bytes in [3, 3_000, 210_000, 1_200_000, 3] {
+            member.client().put(&bytes.to_string(), vec![7; bytes]).await;
+            let value = next_frame(&mut watch)["result"]["events"][0]["kv"]["value"].take();
+            assert_eq!(value.as_str().map(str::len), Some(bytes / 3 * 4));
+        }
+        let mut range = open_websocket(&member, "/v3/kv/range", r#"{"key":"AA==","range_end":"AA=="}"#);
+        assert_eq!(next_frame(&mut range)["kvs"].as_array().map(Vec::len), Some(4));
     });
 }

@@ -1,5 +1,5 @@
 //! Gives a stream of the JSON gateway etcd's chunks in HTTP/1.1: one for each message. Clients such as etcd3gw parse
-//! each chunk by itself, and stop silently at one that holds more or less.
+//! each chunk by itself, and stop silently at one that holds more or less. The frames of a WebSocket are made alike.
 //!
 //! A chunk begins with its length, so a message that arrives in pieces is collected first. That needs a grant. Only a
 //! watch sends pieces, and it holds no grant itself. The grant ends with the collection, and what then waits for the
@@ -24,7 +24,9 @@ const GO_BUFFER_BYTES: usize = 2048;
 pub enum Framing {
     /// Each piece of the body becomes a chunk of HTTP/1.1.
     Chunks,
-    /// The pieces of a long message do not matter: a WebSocket joins them, and HTTP/2 and HTTP/1.0 have no chunks.
+    /// Each piece of a stream becomes a frame of a WebSocket.
+    Frames,
+    /// The pieces of a long message do not matter: HTTP/2 and HTTP/1.0 have no chunks.
     Other,
 }
 
@@ -141,7 +143,8 @@ impl Collection {
         tracing::warn!(
             hint = "some clients, such as etcd3gw, cannot read it; change fewer keys in one request, watch with \
                     fragment, or give the member more memory",
-            "sending a watch response of the JSON gateway in several HTTP chunks, because it does not fit into memory"
+            "sending a watch response of the JSON gateway in several HTTP chunks or WebSocket frames, because it does \
+             not fit into memory"
         );
         Self::Cutting
     }

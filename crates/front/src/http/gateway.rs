@@ -157,7 +157,8 @@ async fn begin(
         json: Json::default(),
         converted: None,
         is_stream,
-        collector: (is_stream && framing == Framing::Chunks).then(Collector::default),
+        framing,
+        collector: (is_stream && framing != Framing::Other).then(Collector::default),
         is_inside_message: false,
         takes_lock: matches!(method, GrpcMethod::Lock | GrpcMethod::Campaign),
         unsent: None,
@@ -238,7 +239,8 @@ struct GatewayReply {
     /// Counts the piece of the reply from which `json` was made.
     converted: Option<Charge>,
     is_stream: bool,
-    /// `None` unless each message must be one chunk.
+    framing: Framing,
+    /// `None` unless each message must be one chunk or frame.
     collector: Option<Collector>,
     /// Whether a part of a message was sent, and its rest was not.
     is_inside_message: bool,
@@ -356,7 +358,7 @@ impl Stream for GatewayReply {
             },
         };
         self.is_inside_message = !json.end_mut().ends_with(b"\n");
-        if self.collector.is_some() {
+        if self.collector.is_some() && self.framing == Framing::Chunks {
             self.unsent = split_newline(json.end_mut()).map(|newline| Chunk::new(newline, &self.account));
         }
         Poll::Ready(Some(Ok(json)))
@@ -516,6 +518,7 @@ mod tests {
             json: Json::default(),
             converted: None,
             is_stream: false,
+            framing: Framing::Other,
             collector: None,
             is_inside_message: false,
             takes_lock: false,

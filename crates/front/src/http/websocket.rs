@@ -1,12 +1,16 @@
 //! The JSON gateway over a WebSocket, as etcd offers it for streams: each message from the client is a piece of the
 //! request body, and each line of the response body is a message to the client.
+//!
+//! As with etcd, such a message is one frame, because clients such as Vitastor parse each frame by itself. Only a
+//! message that is [too large for the member's memory](super::chunks) has several.
 
 use std::collections::VecDeque;
+use std::io;
 use std::pin::pin;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::{SinkExt, StreamExt, stream};
 use http::header::{
     AUTHORIZATION, CONNECTION, COOKIE, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
@@ -18,22 +22,20 @@ use http_body_util::BodyDataStream;
 use kvorum_auth::Credentials;
 use kvorum_net::pages::failure;
 use sha1::{Digest, Sha1};
+use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
-use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use super::body::{Chunk, ResponseBody};
 use super::chunks::Framing;
 use super::context::{HttpContext, gateway_method, gateway_route, refuse};
 use super::gateway;
 use super::shared_stream::SharedStream;
-use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
+use crate::limits::{JSON_CHUNK_BYTES_FLOOR, WEBSOCKET_MESSAGE_BYTES_MAX};
 use crate::transport::PortContent;
-
-/// A long WebSocket message is split into frames. A frame is sent once it has this many bytes.
-const FRAME_BYTES_MIN: usize = 64 * 1024;
 
 /// Appended to the client's key to compute the answer (RFC 6455).
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -98,11 +100,13 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
     let (sender, mut receiver) = mpsc::channel(1);
     let body = futures_util::stream::poll_fn(move |context| receiver.poll_recv(context));
     let path = gateway_route(head.uri.path()).expect("the path was checked");
-    let response = stream::once(gateway::serve(context, &path, &head, admission, Box::pin(body), Framing::Other));
+    let response = stream::once(gateway::serve(context, &path, &head, admission, Box::pin(body), Framing::Frames));
     let mut output = pin!(response.flat_map(|response| BodyDataStream::new(response.into_body())));
     // Pieces of the request that the call has not read yet. Until it has, no more are read from the client.
     let mut pending: VecDeque<Bytes> = VecDeque::new();
-    let mut line = Line::default();
+    let is_stream = gateway_method(head.uri.path()).is_some_and(|method| method.is_streaming());
+    // The gateway collects the messages of a stream by itself.
+    let mut line = Line::new(if is_stream { 0 } else { JSON_CHUNK_BYTES_FLOOR });
     loop {
         tokio::select! {
             permit = sender.reserve(), if !pending.is_empty() => match permit {
@@ -113,60 +117,76 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
             message = socket.next(), if pending.is_empty() => {
                 // When the client closes the socket, the call is canceled.
                 let Some(Ok(message)) = message else { return };
+                let is_close = message.is_close();
                 if message.is_text() || message.is_binary() {
                     // The separator keeps a number from running into the next message's.
                     pending.extend([message.into_data(), Bytes::from_static(b"\n")]);
                 }
                 // A client that reads no answers to its pings is not read any further.
-                if socket.flush().await.is_err() {
+                if socket.flush().await.is_err() || is_close {
                     return;
                 }
             }
             data = output.next() => {
                 let Some(data) = data else { break };
                 // The client must not take the first part of a message for the whole.
-                let Ok(data) = data.map(Chunk::into_payload) else { return };
-                let bytes = data.bytes();
-                let lines = bytes.split_inclusive(|byte| *byte == b'\n');
-                for piece in lines.flat_map(|line| line.chunks(FRAME_BYTES_MIN)) {
-                    if let Some(frame) = line.add(piece)
-                        && socket.send(frame).await.is_err()
-                    {
-                        return;
-                    }
+                let Ok(data) = data else { return };
+                if line.add(data, socket.get_mut()).await.is_err() {
+                    return;
                 }
             }
         }
     }
-    if line.is_empty() || socket.send(line.take_frame(true)).await.is_ok() {
+    if line.is_empty() || line.send_frame(true, socket.get_mut()).await.is_ok() {
         drop(socket.close(None).await);
     }
 }
 
-/// A line of the gateway's output, which becomes one text message. A long line is sent in several frames, so that it is
-/// never in memory as a whole.
-#[derive(Default)]
+/// A line of the gateway's output, which becomes one text message. Its frames bypass the WebSocket library, which would
+/// copy them into a buffer that the memory budget does not count. That library has been flushed after each read.
 struct Line {
-    unsent: Vec<u8>,
+    unsent: Vec<Chunk>,
+    unsent_bytes: usize,
+    /// A frame is sent before the end of the line once it has more than this many bytes.
+    gathered_bytes_max: usize,
     has_sent_frame: bool,
 }
 
 impl Line {
-    /// Adds the next piece, which may end with the line's newline. Returns a frame if one is due.
-    fn add(&mut self, piece: &[u8]) -> Option<Message> {
-        let last_piece = piece.strip_suffix(b"\n");
-        self.unsent.extend_from_slice(last_piece.unwrap_or(piece));
-        let is_due = last_piece.is_some() || self.unsent.len() >= FRAME_BYTES_MIN;
-        is_due.then(|| self.take_frame(last_piece.is_some()))
+    fn new(gathered_bytes_max: usize) -> Self {
+        Self { unsent: Vec::new(), unsent_bytes: 0, gathered_bytes_max, has_sent_frame: false }
     }
 
-    fn take_frame(&mut self, is_final: bool) -> Message {
+    /// Adds the next piece, which may end with the line's newline, and sends a frame if one is due.
+    async fn add(&mut self, mut piece: Chunk, connection: &mut SharedStream) -> io::Result<()> {
+        let end = piece.end_mut();
+        let is_final = end.ends_with(b"\n");
+        end.truncate(end.len() - usize::from(is_final));
+        self.unsent_bytes += piece.remaining();
+        self.unsent.push(piece);
+        if is_final || self.unsent_bytes > self.gathered_bytes_max {
+            self.send_frame(is_final, connection).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_frame(&mut self, is_final: bool, connection: &mut SharedStream) -> io::Result<()> {
         let kind = if std::mem::replace(&mut self.has_sent_frame, !is_final) { Data::Continue } else { Data::Text };
-        Message::Frame(Frame::message(std::mem::take(&mut self.unsent), OpCode::Data(kind), is_final))
+        let header = FrameHeader { is_final, opcode: OpCode::Data(kind), ..FrameHeader::default() };
+        let mut head = Vec::new();
+        header.format(std::mem::take(&mut self.unsent_bytes) as u64, &mut head).expect("memory can be written");
+
+        // The head shares a system call with the first piece.
+        let mut head = &head[..];
+        for piece in std::mem::take(&mut self.unsent) {
+            connection.write_all_buf(&mut Buf::chain(&mut head, piece)).await?;
+        }
+        connection.write_all(head).await?;
+        connection.flush().await
     }
 
     fn is_empty(&self) -> bool {
-        self.unsent.is_empty() && !self.has_sent_frame
+        self.unsent_bytes == 0 && !self.has_sent_frame
     }
 }
 

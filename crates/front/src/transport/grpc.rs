@@ -26,6 +26,7 @@ use kvorum_telemetry::traces::StreamTrace;
 use super::call_record::CallRecord;
 use super::incomplete_message::IncompleteMessage;
 use super::inflate_turns::{InflateTurns, Turn};
+use super::message_boundaries::MessageBoundaries;
 use super::payload::Payload;
 use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 use super::stream_meter::StreamMeter;
@@ -269,7 +270,7 @@ impl Responder {
         let sink = match self.receiver {
             Receiver::Connection { mut respond, head } => {
                 let stream = respond.send_response(head.build(), false).ok()?;
-                StreamSink::Connection { stream, account: self.account }
+                StreamSink::Connection { stream, account: self.account, boundaries: MessageBoundaries::default() }
             }
             Receiver::Member(sender) => StreamSink::Member(sender),
             Receiver::Gone => return None,
@@ -291,7 +292,7 @@ pub struct StreamResponder {
 
 /// Where the responses of a streaming call go.
 enum StreamSink {
-    Connection { stream: SendStream<Payload>, account: Rc<Account> },
+    Connection { stream: SendStream<Payload>, account: Rc<Account>, boundaries: MessageBoundaries },
     Member(ReplySender),
 }
 
@@ -301,22 +302,26 @@ impl StreamResponder {
         self.send_messages(frame, 1).await
     }
 
-    /// As [`Self::send`], for bytes in which so many messages end.
+    /// As [`Self::send`], for bytes in which so many messages end. As with etcd, each message begins a DATA frame:
+    /// eetcd, the client for Erlang, decodes only one message for each frame.
     pub async fn send_messages(&mut self, mut frames: Bytes, messages: usize) -> bool {
         if let Some(meter) = &self.meter {
             meter.record_sent(messages);
         }
-        let (stream, account) = match &mut self.sink {
-            StreamSink::Connection { stream, account } => (stream, account),
+        let (stream, account, boundaries) = match &mut self.sink {
+            StreamSink::Connection { stream, account, boundaries } => (stream, account, boundaries),
             StreamSink::Member(sender) => return sender.send(frames).await,
         };
         while frames.has_remaining() {
             stream.reserve_capacity(frames.len());
             let capacity = poll_fn(|context| stream.poll_capacity(context)).await;
             let Some(Ok(capacity)) = capacity else { return false };
-            let chunk = frames.split_to(capacity.min(frames.len()));
-            if !chunk.is_empty() && stream.send_data(Payload::new(chunk, account), false).is_err() {
-                return false;
+            let mut granted = frames.split_to(capacity.min(frames.len()));
+            while !granted.is_empty() {
+                let data = granted.split_to(boundaries.advance(&granted));
+                if stream.send_data(Payload::new(data, account), false).is_err() {
+                    return false;
+                }
             }
         }
         true
@@ -425,8 +430,13 @@ impl MessageReader {
 
     /// Reads the request of a call in which only the server streams.
     pub async fn request<M: prost::Message + Default + Described>(&mut self) -> Result<M, Status> {
+        self.request_with(|message| kvorum_store::decode(&message)).await
+    }
+
+    /// As [`Self::request`], for a message without a descriptor.
+    pub async fn request_with<M>(&mut self, decode: fn(Bytes) -> Result<M, prost::DecodeError>) -> Result<M, Status> {
         let message = poll_fn(|context| self.poll_message(context)).await;
-        decode(&message.unwrap_or_else(|| Err(Status::new(Code::Internal, "EOF")))?)
+        decode(message.unwrap_or_else(|| Err(Status::new(Code::Internal, "EOF")))?).map_err(|error| malformed(&error))
     }
 
     /// Whether the body has ended: no more frames will come.
