@@ -303,8 +303,14 @@ impl Connection {
         let list: MemberListResponse =
             self.call(method::MEMBER_LIST, &MemberListRequest { linearizable: true }).await?;
         let started = list.members.into_iter().filter(|member| !member.name.is_empty() && !member.is_learner);
-        let endpoints: Vec<String> = started.flat_map(|member| member.client_urls).collect();
+        let endpoints = self.followed(started.flat_map(|member| member.client_urls));
         if endpoints.is_empty() { Ok(()) } else { self.set_endpoints(endpoints) }
+    }
+
+    /// Those of the URLs that members advertise which this connection [may use](crate::transport::may_follow).
+    pub(crate) fn followed(&self, advertised: impl Iterator<Item = String>) -> Vec<String> {
+        let endpoints = self.endpoints();
+        advertised.filter(|url| crate::transport::may_follow(&endpoints, self.inner.config.has_tls(), url)).collect()
     }
 
     /// The runtime for the client's background tasks: the one in which the client was created. A connection over a

@@ -81,7 +81,7 @@ pub use crate::tls::Tls;
 #[doc(hidden)]
 pub use connect::{Socket, open_socket};
 #[doc(hidden)]
-pub use endpoint::refuse_split_password;
+pub use endpoint::{may_follow, refuse_split_password};
 #[cfg(test)]
 pub(crate) use framing::SKIPPED_START_BYTES;
 #[doc(hidden)]

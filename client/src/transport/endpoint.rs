@@ -46,6 +46,20 @@ pub fn refuse_split_password(texts: &[String]) -> Result<(), Error> {
     Err(error.with_hint("if a password in a URL has a comma, write it as %2C"))
 }
 
+/// Whether a client with these endpoints may use a URL that a member advertises. It must never go from TLS to
+/// plaintext, because its password, token and data would follow. `has_tls` says whether an address without a scheme
+/// uses TLS.
+#[must_use]
+pub fn may_follow(endpoints: &[String], has_tls: bool, advertised: &str) -> bool {
+    let is_secure = |text: &str| {
+        let has_scheme = text.contains("://") || text.starts_with("unixs:");
+        Endpoint::parse(text, has_tls || has_scheme).is_ok_and(|endpoint| endpoint.secure)
+    };
+    is_secure(advertised)
+        || !endpoints.iter().any(|endpoint| is_secure(endpoint))
+        || endpoints.iter().any(|endpoint| endpoint == advertised)
+}
+
 impl Endpoint {
     /// Parses a list of endpoints.
     pub fn parse_all(texts: &[String], has_tls: bool) -> Result<Vec<Self>, Error> {

@@ -7,9 +7,15 @@ use super::global::{Settings, with_host};
 /// Whether an advertised URL is not among the endpoints, can be used from here, and may be given the credentials.
 pub fn is_worth_asking(settings: &Settings, text: &str) -> bool {
     let Ok(url) = Url::parse(text) else { return false };
-    (url.scheme() == Scheme::Https || (url.scheme() == Scheme::Http && !wants_tls(settings)))
+    matches!(url.scheme(), Scheme::Https | Scheme::Http)
+        && may_follow(settings, text)
         && (!is_local(&url) || is_on_this_machine(settings))
         && !settings.endpoints.iter().any(|endpoint| is_same(endpoint, text))
+}
+
+/// Whether an advertised URL is protected as well as the endpoints are.
+pub fn may_follow(settings: &Settings, url: &str) -> bool {
+    kvorum_client::transport::may_follow(&settings.endpoints, settings.tls.is_for_all(), url)
 }
 
 pub fn wants_tls(settings: &Settings) -> bool {

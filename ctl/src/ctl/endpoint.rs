@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use kvorum_client::response::{AlarmType, HashKvResponse, ResponseHeader, StatusResponse};
 use kvorum_client::{Client, Error, EtcdError};
 
+use super::advertised::may_follow;
 use super::global::Settings;
 use super::long_call::{Work, long_call};
 use super::messages::{header_json, with_header};
@@ -70,7 +71,20 @@ pub async fn endpoints(settings: &Settings, parsed: &Parsed) -> Result<Vec<Strin
         let text = error_text(&error);
         Failure::new(EXIT_ERROR, format!("failed to fetch endpoints from etcd cluster member list: {text}"))
     })?;
-    Ok(members.members.into_iter().flat_map(|member| member.client_urls).collect())
+
+    let mut urls = Vec::new();
+    for member in members.members.iter().filter(|member| !member.client_urls.is_empty()) {
+        let known = urls.len();
+        urls.extend(member.client_urls.iter().filter(|url| may_follow(settings, url)).cloned());
+        // A command that left this member out would report success for the whole cluster.
+        if urls.len() == known {
+            let text = format!("member {} advertises no URL with TLS: {}", member.name, member.client_urls.join(","));
+            return Err(Failure::new(EXIT_ERROR, kvorum_base::golang::printable(&text).to_string()).with_detail(
+                "write https:// in its --advertise-client-urls, or give --endpoints instead of --cluster",
+            ));
+        }
+    }
+    Ok(urls)
 }
 
 /// A client that uses only this endpoint. Logs in if a password was given.

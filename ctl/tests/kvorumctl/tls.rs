@@ -276,3 +276,35 @@ fn a_folder_from_kvorumutl_in_the_variable_of_etcdctl_is_never_bypassed() {
     let outcome = finish(command, "");
     assert!(outcome.code != 0 && outcome.errors.contains("would bypass the TLS"), "{outcome:?}");
 }
+
+#[test]
+fn nothing_goes_from_tls_to_an_advertised_url_without_it() {
+    let files = Folder::new();
+    let authority = Authority::new("authority");
+    let ca_file = write(files.path(), "ca.crt", authority.pem());
+    let names = &["127.0.0.1"];
+    write_pair(files.path(), "server", &authority.issue(CertificateSpec { names, ..CertificateSpec::default() }));
+    let plain = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    plain.set_nonblocking(true).expect("the option can be set");
+    let advertised = format!("--advertise-client-urls=http://{}", plain.local_addr().expect("an address"));
+    let flags = replace_folder(files.path(), "--cert-file=@/server.crt --key-file=@/server.key");
+    let member = kvorum_testkit::process::Member::start(
+        &kvorum_testkit::tools::kvorum(),
+        &[words(&flags), vec![&advertised]].concat(),
+    );
+    let member = member.expect("it starts");
+
+    for line in ["endpoint health", "endpoint status", "endpoint hashkv", "defrag"] {
+        let mut command = command::kvorumctl();
+        command.args(words(line)).args(["--cluster", "--endpoints", member.url(), "--cacert"]).arg(&ca_file);
+        finish(command, "").check(1, &["advertises no URL with TLS"]);
+    }
+    kvorum_testkit::wait::run(async {
+        let config = kvorum_client::Config::new(member.url()).tls(kvorum_client::Tls::new().ca_file(&ca_file));
+        let client = kvorum_client::Client::connect_with(config.expect("valid")).await.expect("a connection");
+        client.cluster().sync_endpoints().await.expect("a member list");
+        assert_eq!(client.endpoints(), [member.url()]);
+        client.maintenance().move_leader(1_u64).await.expect_err("no member has this id");
+    });
+    assert!(plain.accept().is_err(), "the URL without TLS was called");
+}

@@ -153,10 +153,19 @@ const compact = (revision, refresh) => ({
   run: then((values) => call("kv/compaction", { revision: values.revision }), refresh),
 });
 
-const defragment = ({ ID, name, clientURLs: [url] = [] }, refresh) => ({
+/** The URL for a command that goes to one member. It has TLS if this page has, to protect the password. */
+function urlForCommand(urls) {
+  const { endpoints, variables } = session.tool;
+  const hasTls = (url) => /^(https|unixs):/i.test(url);
+  const hasCertificates = ["CACERT", "CERT", "CERTS_DIR"].some((name) => name in variables);
+  const needsTls = hasCertificates || [location.href, ...endpoints].some(hasTls);
+  return urls.find((url) => hasTls(url) || !needsTls);
+}
+
+const defragment = ({ ID, name, clientURLs = [] }, refresh) => ({
   title: "Defragment",
   text: `Returns unused space of ${name} to the disk. ${session.hasDiagnostics ? "It continues to serve clients" : "etcd serves no clients meanwhile"}.`,
-  script: () => (url ? `${kvorumctl({ ENDPOINTS: url })} defrag` : null),
+  script: () => (urlForCommand(clientURLs) ? `${kvorumctl({ ENDPOINTS: urlForCommand(clientURLs) })} defrag` : null),
   run: then(
     () => call("maintenance/defragment", {}, { seconds: DEFRAGMENT_SECONDS_MAX, headers: { "kvorum-member": ID } }),
     refresh,
