@@ -24,7 +24,7 @@ use serde_json::json;
 use super::{OutputFormat, is_json, output_format};
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed};
 use crate::print;
-use folder::{LockedFolder, file_failure, read_certificates};
+use folder::{LockedFolder, read_certificates};
 use issuing::{Authority, Subject};
 use revocation::Revoked;
 use wanted::{CLIENTS, MEMBERS, USERS};
@@ -90,8 +90,7 @@ fn create(parsed: &Parsed) -> Result<(), Failure> {
     let wanted = wanted::subjects(parsed)?;
     let validity = validity(parsed)?;
     let files = certs_dir(parsed)?;
-    std::fs::create_dir_all(files.path()).map_err(|error| file_failure(files.path(), &error))?;
-    let folder = LockedFolder::open(files)?;
+    let folder = LockedFolder::create(files)?;
     wanted::warn_of_other_case(wanted.keys(), &folder::holders(&folder.files)?);
     let authority = authority::current_or_first(&folder)?;
     let revoked = Revoked::read(&folder.files)?;

@@ -393,3 +393,12 @@ fn etcd_and_etcdctl_take_the_certificates() {
         put(&etcdctl, ours.url());
     }
 }
+
+#[test]
+fn no_key_is_written_where_every_user_may_write() {
+    let folder = Folder::new();
+    fs::create_dir(folder.join("certs")).expect("a folder");
+    fs::set_permissions(folder.join("certs"), fs::Permissions::from_mode(0o777)).expect("it is ours");
+    certs(&folder, THREE).check(1, &["every user may write to certs", "chmod o-w"]);
+    assert!(files(&folder, "").is_empty());
+}

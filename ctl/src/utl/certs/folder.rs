@@ -1,9 +1,9 @@
 //! Reads and writes the files of a folder of certificates. Running members read them too, so a file is never seen half
 //! written, and a key is never readable by others.
 
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -23,6 +23,8 @@ use crate::utl::to_failure;
 
 const KEY_MODE: u32 = 0o600;
 const CERTIFICATE_MODE: u32 = 0o644;
+const WRITABLE_BY_OTHERS: u32 = 0o002;
+const FOLDER_MODE: u32 = 0o777 & !WRITABLE_BY_OTHERS;
 
 /// A file has this name until it is complete. The next command removes what an interruption has left.
 const UNFINISHED: &str = ".unfinished";
@@ -58,9 +60,22 @@ pub struct LockedFolder {
 }
 
 impl LockedFolder {
+    /// As [`Self::open`], and makes the folder if it is missing.
+    pub fn create(files: CertsDir) -> Result<Self, Failure> {
+        let made = DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(files.path());
+        made.map_err(|error| file_failure(files.path(), &error))?;
+        Self::open(files)
+    }
+
     pub fn open(files: CertsDir) -> Result<Self, Failure> {
         let failed = |error: io::Error| file_failure(files.path(), &error);
         let lock = File::open(files.path()).map_err(failed)?;
+        if lock.metadata().map_err(failed)?.permissions().mode() & WRITABLE_BY_OTHERS != 0 {
+            let path = files.path().display();
+            let text = format!("every user may write to {path}, and so put an authority of their own there");
+            let remedy = "Check that its files are yours, and run `chmod o-w` on it. Or name a new directory.";
+            return Err(Failure::new(EXIT_ERROR, text).with_detail(remedy));
+        }
         flock(&lock, FlockOperation::LockExclusive).map_err(|error| failed(error.into()))?;
         match fs::remove_file(files.path().join(UNFINISHED)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
