@@ -1,6 +1,7 @@
 //! Opens the ports of a member: binds their sockets and sets up TLS. Serves no requests.
 
-use std::net::IpAddr;
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use kvorum_base::urls::{Scheme, Url};
@@ -187,7 +188,38 @@ fn listen(urls: &[Url], config: &Config) -> Result<Vec<BoundPort>, StartError> {
 
 fn is_same_address(one: &Url, other: &Url) -> bool {
     let is_wildcard = |url| ip_address(url).is_some_and(|address| address.is_unspecified());
-    one.address() == other.address() || (is_wildcard(one) && is_wildcard(other) && one.port() == other.port())
+    let resolve_alike = || socket_address(one).is_some_and(|address| socket_address(other) == Some(address));
+    one.address() == other.address()
+        || (one.port() == other.port() && ((is_wildcard(one) && is_wildcard(other)) || resolve_alike()))
+}
+
+fn socket_address(url: &Url) -> Option<SocketAddr> {
+    listen_address(url.host(), url.port().filter(|_| url.socket_path().is_none())?).ok()
+}
+
+/// The error for a URL that the member cannot bind because another of its own URLs takes the address.
+fn own_collision(url: &Url, address: SocketAddr, config: &Config) -> Option<StartError> {
+    let covers = |all: IpAddr, one: IpAddr| all.is_unspecified() && (all.is_ipv6() == one.is_ipv6() || one.is_ipv4());
+    let overlaps =
+        |other: SocketAddr| other == address || covers(other.ip(), address.ip()) || covers(address.ip(), other.ip());
+    let mut others = listen_urls(config).filter(|other| other.port() == url.port() && !std::ptr::eq(*other, url));
+    let other = others.find(|other| socket_address(other).is_some_and(overlaps))?;
+    Some(StartError::of(format_args!(
+        "listen tcp {}: bind: address already in use: this member's own listen URLs {url} and {other} need the same \
+         address; remove one of them, or give it another port",
+        url.host_port()
+    )))
+}
+
+fn listen_urls(config: &Config) -> impl Iterator<Item = &Url> {
+    let listen = &config.listen;
+    let lists = [
+        &listen.listen_client_urls,
+        &listen.listen_client_http_urls,
+        &listen.listen_peer_urls,
+        &listen.listen_metrics_urls,
+    ];
+    lists.into_iter().flatten()
 }
 
 fn ip_address(url: &Url) -> Option<IpAddr> {
@@ -196,14 +228,7 @@ fn ip_address(url: &Url) -> Option<IpAddr> {
 
 /// Whether any listen URL of the member has this port on a specific IPv6 address, as opposed to `[::]`.
 fn has_ipv6_listener(port: u16, config: &Config) -> bool {
-    let listen = &config.listen;
-    let lists = [
-        &listen.listen_client_urls,
-        &listen.listen_client_http_urls,
-        &listen.listen_peer_urls,
-        &listen.listen_metrics_urls,
-    ];
-    let urls = lists.into_iter().flatten().filter(|url| port != 0 && url.port() == Some(port));
+    let urls = listen_urls(config).filter(|url| port != 0 && url.port() == Some(port));
     urls.filter_map(ip_address).any(|address| address.is_ipv6() && !address.is_unspecified())
 }
 
@@ -219,7 +244,10 @@ fn bind(url: &Url, config: &Config) -> Result<(Url, Listener), StartError> {
     let address = listen_address(url.host(), port).map_err(|error| StartError::new(&what, error))?;
     let options =
         BindOptions { reuse_port: config.listen.socket_reuse_port, leaves_ipv6: has_ipv6_listener(port, config) };
-    let listener = bind_tcp(address, options).map_err(|error| StartError::bind("tcp", &url.host_port(), &error))?;
+    let listener = bind_tcp(address, options).map_err(|error| {
+        let collision = (error.kind() == ErrorKind::AddrInUse).then(|| own_collision(url, address, config));
+        collision.flatten().unwrap_or_else(|| StartError::bind("tcp", &url.host_port(), &error))
+    })?;
     let port = listener.local_addr().map_err(|error| StartError::new(&what, error))?.port();
     Ok((url.with_port(port), listener.into()))
 }

@@ -49,3 +49,19 @@ fn clients_and_members_use_unix_sockets() {
         cluster.members[0].restart();
     });
 }
+
+#[test]
+fn own_urls_with_one_address_share_it_or_are_both_named() {
+    let folder = kvorum_testkit::Folder::new();
+    let port = kvorum_testkit::ports::free_address();
+    let port = port.to_string().replace("127.0.0.1:", "");
+    let start = |flags: &str| {
+        let flags = flags.replace("PORT", &port);
+        kvorum_server::embed::start_with_flags(folder.join("data"), &flags.split(' ').collect::<Vec<_>>())
+    };
+    let flags = "--listen-client-urls=http://localhost:PORT --listen-metrics-urls=http://127.0.0.1:PORT";
+    let error = start(flags).err().expect("the address is taken");
+    assert!(["http://localhost:", "http://127.0.0.1:"].iter().all(|url| error.to_string().contains(url)), "{error}");
+    assert_eq!(error.address_in_use(), None, "no other program is to blame");
+    start("--listen-client-urls=http://localhost:PORT,http://127.0.0.1:PORT").expect("the URLs share a port");
+}
