@@ -312,8 +312,8 @@ impl Dispatcher {
             T::Downgrade => maintenance::downgrade(core, message).await,
             T::Hash => maintenance::hash(core, &self.hashes).await,
             T::HashKv => maintenance::hash_kv(core, &self.hashes, message).await,
-            T::HealthCheck => health::check(&core.lifecycle, message),
-            T::HealthList => Ok(health::list(&core.lifecycle)),
+            T::HealthCheck => health::check(core, message),
+            T::HealthList => Ok(health::list(core)),
             T::ListFolder => keys::list_folder(core, callers, call, message).await,
             T::ListRevisions => keys::list_revisions(core, callers, call, message).await,
             T::FirstLeases => lease::first_leases(core, callers, call).await,
@@ -393,7 +393,7 @@ impl Dispatcher {
 
         match method {
             S::LeaseKeepAlive => self.keep_alive.serve(&call, messages, respond).await,
-            S::HealthWatch => health::watch(&core.lifecycle, &call, messages, respond).await,
+            S::HealthWatch => health::watch(core, &call, messages, respond).await,
             S::RangeStream => range_stream::serve(&self.context, &call, messages, respond).await,
             S::Snapshot => snapshot::serve(core, &self.resources.databases, replies, &call, messages, respond).await,
             S::Observe => {

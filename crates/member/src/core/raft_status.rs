@@ -29,6 +29,8 @@ pub struct RaftStatus {
     /// final decision.
     is_alone: AtomicBool,
     is_learner: AtomicBool,
+    /// A copy of `is_learner`, for tasks that wait for a promotion.
+    learner_seen: watch::Sender<bool>,
     /// Whether the member is cut off from peers and clients because its files are lost. See `Core::isolate`.
     is_isolated: AtomicBool,
     /// Whether this member's disk is stalled while the cluster goes on without it. See `Raft::is_left_behind`.
@@ -64,6 +66,7 @@ impl Default for RaftStatus {
             commit_index: AtomicU64::new(0),
             is_alone: AtomicBool::new(true),
             is_learner: AtomicBool::new(false),
+            learner_seen: watch::Sender::new(false),
             is_isolated: AtomicBool::new(false),
             left_behind: watch::Sender::new(false),
             is_left_behind: AtomicBool::new(false),
@@ -168,7 +171,14 @@ impl RaftStatus {
     }
 
     pub fn set_learner(&self, is_learner: bool) {
-        self.is_learner.store(is_learner, Ordering::Relaxed);
+        if self.is_learner.swap(is_learner, Ordering::Relaxed) != is_learner {
+            self.learner_seen.send_replace(is_learner);
+        }
+    }
+
+    /// Completes once [`Self::is_learner`] has another result than `known`.
+    pub async fn until_role_changes(&self, known: bool) {
+        drop(self.learner_seen.subscribe().wait_for(|is_learner| *is_learner != known).await);
     }
 
     /// Records when the leader changed, and notifies tasks that wait for a change. Returns the previous leader.
