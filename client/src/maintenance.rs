@@ -19,11 +19,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvorum_api::SnapshotOptions;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum_api::etcdserverpb::{
     AlarmRequest, DefragmentRequest, DowngradeRequest, HashKvRequest, HashRequest, MemberListRequest,
-    MemberListResponse, MoveLeaderRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
+    MemberListResponse, MoveLeaderRequest, RangeRequest, RangeResponse, SnapshotResponse, StatusRequest,
 };
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -32,7 +33,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::addresses::without_password;
 use crate::connection::{Connection, Stream, deadline_after};
 use crate::debug::debug_fields;
-use crate::error::{Code, Error, EtcdError, Failure, Result, Sent};
+use crate::error::{Code, Error, ErrorKind, EtcdError, Failure, Result, Sent};
 use crate::method;
 use crate::response::{
     AlarmMember, AlarmResponse, AlarmType, DefragmentResponse, DowngradeResponse, HashKvResponse, HashResponse, Header,
@@ -49,6 +50,9 @@ const PAGE_BYTES: u64 = 512;
 
 /// How long to wait for members to say whether they are the leader, before all are queried again.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long to wait for the linearizable read before a snapshot: a few elections with default settings.
+const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The maintenance API of a cluster.
 #[derive(Clone, Debug)]
@@ -192,7 +196,7 @@ impl Maintenance {
         // cluster from this machine.
         let cluster_id = list.header.as_ref().map(|header| header.cluster_id);
         let mut endpoints = self.connection.endpoints();
-        for url in list.members.into_iter().flat_map(|member| member.client_urls) {
+        for url in self.connection.followed(list.members.into_iter().flat_map(|member| member.client_urls)) {
             if !endpoints.contains(&url) {
                 endpoints.push(url);
             }
@@ -258,24 +262,60 @@ impl Maintenance {
         self.connection.call(method::DOWNGRADE, &request).await
     }
 
-    /// Downloads a snapshot of a member's database, as the bytes of a file for `etcdutl snapshot restore`.
-    /// [`Self::save_snapshot`] writes that file. The timeout applies to each piece; a member with many gigabytes needs
-    /// a long timeout for the first piece ([`crate::Client::with_timeout`]).
+    /// Downloads a snapshot that has every write that was acknowledged before this call, as the bytes of a file for
+    /// `etcdutl snapshot restore`. [`Self::save_snapshot`] writes that file. The timeout applies to each piece; a
+    /// member with many gigabytes needs a long timeout for the first piece ([`crate::Client::with_timeout`]).
+    ///
+    /// # Errors
+    /// The errors common to all calls. Without a quorum, and at etcd's learners, only [`Self::own_copy`] works.
+    pub async fn snapshot(&self) -> Result<Snapshot> {
+        let timeout = self.connection.timeout();
+        let deadline = deadline_after(timeout);
+        let current = self.current_member((timeout / 2).min(CONFIRMATION_TIME_MAX)).await;
+
+        // A member of Kvorum can confirm a snapshot by itself where it serves no read, for example as a learner.
+        let options = SnapshotOptions { own_copy: false, wants_confirmation: current.is_none() };
+        let connection = current.unwrap_or_else(|| self.connection.clone());
+        let rest = connection.with_timeout(deadline.saturating_duration_since(Instant::now()));
+        let (stream, first) = rest.download::<_, SnapshotResponse>(method::SNAPSHOT, &options).await?;
+        if options.wants_confirmation && first.as_ref().is_none_or(|first| first.header.is_none()) {
+            let text = "this member may lack acknowledged writes, because it serves no linearizable read. Use another \
+                        member, or save this member's own copy with `kvorumctl snapshot save --own-copy`";
+            return Err(Error::new(ErrorKind::Status, Code::FailedPrecondition, text));
+        }
+        Ok(Snapshot::new(connection, stream, first))
+    }
+
+    /// As [`Self::snapshot`], but needs no quorum: the member sends what it has, **which may lack acknowledged
+    /// writes**. Choose the member with [`Self::at`].
     ///
     /// # Errors
     /// The errors common to all calls.
-    pub async fn snapshot(&self) -> Result<Snapshot> {
-        let (stream, first) = self.connection.download(method::SNAPSHOT, &SnapshotRequest {}).await?;
-        Ok(Snapshot {
-            connection: self.connection.clone(),
-            stream: Mutex::new(stream),
-            first,
-            version: String::new(),
-            remaining_bytes: None,
-            checksum: Checksum::default(),
-            timer: None,
-            is_done: false,
-        })
+    pub async fn own_copy(&self) -> Result<Snapshot> {
+        let options = SnapshotOptions { own_copy: true, wants_confirmation: false };
+        let (stream, first) = self.connection.download(method::SNAPSHOT, &options).await?;
+        Ok(Snapshot::new(self.connection.clone(), stream, first))
+    }
+
+    /// A connection to the first member that answers a linearizable read, and so has every acknowledged write. etcd
+    /// sends a snapshot without that check.
+    async fn current_member(&self, timeout: Duration) -> Option<Connection> {
+        let members = match self.connection.has_fixed_endpoint() || self.connection.endpoints().len() < 2 {
+            true => vec![self.connection.clone()],
+            false => self.connection.endpoints().iter().map(|one| self.connection.with_endpoint(one)).collect(),
+        };
+        let read = async |member: Connection| {
+            let request = RangeRequest { key: Bytes::from_static(b"\0"), count_only: true, ..RangeRequest::default() };
+            let answer: Result<RangeResponse> = member.with_timeout(timeout).call(method::RANGE, &request).await;
+            answer.ok().map(|_| member)
+        };
+        let mut answers: FuturesUnordered<_> = members.into_iter().map(read).collect();
+        while let Some(answer) = answers.next().await {
+            if answer.is_some() {
+                return answer;
+            }
+        }
+        None
     }
 }
 
@@ -297,6 +337,19 @@ pub struct Snapshot {
 debug_fields!(Snapshot: version, remaining_bytes);
 
 impl Snapshot {
+    fn new(connection: Connection, stream: Stream, first: Option<SnapshotResponse>) -> Self {
+        Self {
+            connection,
+            stream: Mutex::new(stream),
+            first,
+            version: String::new(),
+            remaining_bytes: None,
+            checksum: Checksum::default(),
+            timer: None,
+            is_done: false,
+        }
+    }
+
     /// The next bytes; None at the end, once the checksum (the last 32 bytes) is verified. Each piece must arrive
     /// within the timeout of a call.
     ///

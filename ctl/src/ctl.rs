@@ -125,7 +125,7 @@ pub static PROGRAM: Program = Program {
         "wait-safe-to-stop",
         "wait-ready",
     ],
-    later_commands: &[],
+    later_commands: &["status"],
     lenient_commands: &["why", "top"],
     own_flags: &[],
     explain: session::explain_login,

@@ -10,7 +10,7 @@ mod recover;
 mod replay;
 mod restore;
 mod restore_archive;
-mod snapshot;
+pub(crate) mod snapshot;
 mod unfinished;
 mod verify;
 

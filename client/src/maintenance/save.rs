@@ -12,7 +12,7 @@ use crate::runtime;
 
 impl Maintenance {
     /// Saves a snapshot of a member's database, for `kvorumutl snapshot restore` or `etcdutl`, and returns its size in
-    /// bytes. Any member may send it, also one that lags: choose one with [`Self::at`].
+    /// bytes. It has every write that was acknowledged before this call, as in [`Self::snapshot`].
     ///
     /// The download goes to a new file beside `path`, which replaces `path` once it is complete, verified and synced.
     /// The new file is deleted after an error and when the future is dropped. On Unix only its owner may read the file,

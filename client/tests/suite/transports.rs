@@ -328,8 +328,8 @@ async fn a_stalled_download_is_an_error() {
     let config =
         || Config::new(["here"]).request_timeout(Duration::from_millis(50)).dial_timeout(Duration::from_millis(50));
     let client = |first: &'static [u8]| Client::over(&Connection::over(Stalling(Bytes::from_static(first)), config()));
-    // A piece of a snapshot, "x" in its field 3.
-    let mut snapshot = client(&[0x1a, 1, b'x']).maintenance().snapshot().await.unwrap();
+    // A piece of a snapshot, with an empty header and "x" in its field 3.
+    let mut snapshot = client(&[0x0a, 0, 0x1a, 1, b'x']).maintenance().snapshot().await.unwrap();
     assert_eq!(snapshot.next().await.unwrap().unwrap(), "x");
     assert_eq!(snapshot.next().await.unwrap_err().code(), Code::DeadlineExceeded);
     assert!(snapshot.next().await.unwrap().is_none());

@@ -25,6 +25,7 @@ mod raft_log;
 pub mod ranges;
 mod secrets;
 mod sent_on;
+mod snapshot_options;
 pub mod status;
 pub mod tickets;
 
@@ -35,6 +36,7 @@ pub use methods::GrpcMethod;
 pub use numbers::{HistoryName, LogIndex, MemberId, Term};
 pub use raft_log::{Fork, HardState, LogEntry, Position, UnknownEntryType};
 pub use sent_on::SENT_ON_TEXT;
+pub use snapshot_options::SnapshotOptions;
 
 /// The etcd release whose behaviour Kvorum matches on the wire, in its files and on its command line.
 pub const ETCD_VERSION: &str = "3.7.5";

@@ -54,7 +54,7 @@ pub enum DatabaseFileError {
     #[error("{path} is {what}: unpack it first, with `{command}`")]
     Packed { path: PathBuf, what: &'static str, command: &'static str },
     /// A running member has the file open.
-    #[error("{path} is in use: stop its member first, or use `kvorumctl snapshot save`, which needs no quorum")]
+    #[error("{path} is in use: stop its member, or use `kvorumctl snapshot save --own-copy`, which needs no quorum")]
     InUse { path: PathBuf },
     /// The file is damaged, or is not a database.
     #[error(transparent)]

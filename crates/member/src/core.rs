@@ -437,7 +437,7 @@ impl Core {
     /// path, so any client may see it.
     pub fn lost_files_text(&self) -> Option<String> {
         let text = "its files are no longer in its data directory; do not stop it, save its data with `kvorumctl \
-            snapshot save`, and see `kvorumctl why`";
+            snapshot save --own-copy`, and see `kvorumctl why`";
         self.files.are_lost().then(|| text.to_owned())
     }
 

@@ -40,7 +40,9 @@ pub fn execute(program: &'static Program, arguments: &[Word]) -> Result<String, 
 fn check_unused(program: &'static Program, path: &[&'static Command], parsed: &Parsed) -> Result<(), Failure> {
     let is_among = |names: &[&str]| path.iter().any(|command| names.contains(&command.name));
     let is_lenient = is_among(program.lenient_commands);
-    let is_own_command = is_lenient || is_among(program.own_commands) || is_among(program.later_commands);
+    // `snapshot status` is a later command, but `endpoint status` is etcd's.
+    let is_later = path.get(1).is_some_and(|command| program.later_commands.contains(&command.name));
+    let is_own_command = is_lenient || is_among(program.own_commands) || is_later;
 
     let command = path.last().expect("the path begins with the root");
     if let Some(word) =

@@ -9,6 +9,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kvorum_client::transport::refuse_split_password;
 use kvorum_client::{Config, IntoAddresses as _, Tls, without_passwords};
 use kvorum_net::certs_dir::CertsDir;
@@ -258,6 +260,20 @@ impl Settings {
     pub fn config_at(&self, endpoints: &[String]) -> Result<Config, Failure> {
         let config = self.config_of(endpoints, &self.credentials, &self.tls)?;
         Ok(if endpoints.len() == 1 { config.for_inspection() } else { config })
+    }
+
+    /// As [`Self::config_at`] for one member. A login needs a leader, so the password itself is the token.
+    ///
+    /// # Errors
+    /// When a TLS file cannot be used.
+    pub fn config_without_login(&self, endpoint: &str) -> Result<Config, Failure> {
+        let credentials = match &self.credentials {
+            Credentials::Password { user, password } => {
+                &Credentials::Token(format!("Password {}.{}", STANDARD.encode(user), STANDARD.encode(password)))
+            }
+            other => other,
+        };
+        Ok(self.config_of(&[endpoint.to_owned()], credentials, &self.tls)?.for_inspection())
     }
 
     /// The client configuration for other endpoints, credentials and TLS settings. Timeouts and size limits come from

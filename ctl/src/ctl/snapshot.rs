@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kvorum_base::golang::printable;
-use kvorum_client::{Client, Error, ErrorKind, MemberId};
+use kvorum_client::{Client, Error, ErrorKind, EtcdError, MemberId};
 use tokio::io::AsyncWriteExt as _;
 
 use super::endpoint::client_at;
@@ -21,7 +21,7 @@ use super::output::{is_standard_output, print_bytes};
 use super::probe::{self, Prober};
 use super::session;
 use super::session::{error_text, failure, failure_saying, status_text};
-use crate::command::{Action, Command, EXIT_INTERRUPTED, Failure, Parsed};
+use crate::command::{Action, Command, EXIT_BAD_ARGUMENTS, EXIT_INTERRUPTED, Failure, Flag, Parsed};
 use crate::progress::Progress;
 use kvorum_base::{golang, units};
 
@@ -32,13 +32,27 @@ const FILE_MODE: u32 = 0o600;
 /// download, and is too long for this.
 const CHOICE_TIME_MAX: Duration = Duration::from_secs(5);
 
+const OWN_COPY_HINT: &str =
+    "to save what one member has, even without a quorum, give only its endpoint and add --own-copy";
+
 pub const COMMAND: Command = Command {
     name: "snapshot",
     operands: "<subcommand>",
     about: "Save a backup of the whole database",
-    long: "Save a backup of the whole database. To restore or inspect one, use `kvorumutl snapshot restore` or\n\
-           `kvorumutl snapshot status`.",
-    action: Action::Group(&[SAVE, receive::COMMAND]),
+    long: "Save a backup of the whole database. To restore one, use `kvorumutl snapshot restore`.",
+    action: Action::Group(&[SAVE, STATUS, receive::COMMAND]),
+    ..Command::EMPTY
+};
+
+const OWN_COPY: Flag =
+    Flag::switch("own-copy", "save what one member has, even without a quorum; it may lack acknowledged writes");
+
+/// etcdctl has this command up to version 3.5, and many backup jobs check their files with it.
+const STATUS: Command = Command {
+    name: "status",
+    operands: "<filename>",
+    about: "Check a backup, as `kvorumutl snapshot status` does",
+    action: Action::Run(crate::utl::snapshot::status),
     ..Command::EMPTY
 };
 
@@ -46,17 +60,18 @@ const SAVE: Command = Command {
     name: "save",
     operands: "<filename>",
     about: "Save all keys, leases, users and roles to a file",
-    long: "Save all keys, leases, users and roles to a file. Of several endpoints, it uses a voter that has all\n\
-           committed writes and no alarm CORRUPT, and tries another if that one fails. A single endpoint is\n\
-           used in any state. The file name - means standard output.\n\
+    long: "Save all keys, leases, users and roles to a file. It has every write that was acknowledged before the\n\
+           command began, or the command fails. Of several endpoints, it uses a voter without the alarm\n\
+           CORRUPT, and tries another if that one fails. The file name - means standard output.\n\
            To make a new cluster from the file, run `kvorumutl snapshot restore` for each of its members.",
     examples: &[
         ("Save a backup", "kvorumctl snapshot save backup.db"),
         ("Check it", "kvorumutl snapshot status backup.db -w table"),
         ("Restore it for a new member", "kvorumutl snapshot restore backup.db --data-dir new-data"),
+        ("Rescue the data of a member without a quorum", "kvorumctl snapshot save rescued.db --own-copy"),
     ],
+    flags: &[OWN_COPY],
     action: Action::Perform(save),
-    ..Command::EMPTY
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,6 +79,13 @@ enum Target<'a> {
     File(&'a Path),
     /// Standard output, which gets nothing but the snapshot.
     Output,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    /// Every write that was acknowledged before the command began.
+    Current,
+    OwnCopy,
 }
 
 fn save(parsed: &Parsed) -> Result<(), Failure> {
@@ -78,9 +100,20 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
     let settings = Settings::read(parsed)?;
     session::block_on(async {
         let version = match &settings.endpoints[..] {
+            [endpoint] if parsed.is_set(&OWN_COPY) => {
+                let client = client_without_quorum(&settings, endpoint).await.map_err(interrupted)?;
+                download_in_time(&settings, &client, Wanted::OwnCopy, target).await?
+            }
+            _ if parsed.is_set(&OWN_COPY) => {
+                return Err(Failure::usage("--own-copy saves the data of one member: give only its endpoint"));
+            }
             [endpoint] => {
-                let client = client_at(&settings, endpoint).await.map_err(interrupted)?;
-                download_in_time(&settings, &client, target).await?
+                let client =
+                    client_at(&settings, endpoint).await.map_err(|failure| match is_login_unanswered(&failure) {
+                        true => interrupted(with_own_copy_hint(failure)),
+                        false => interrupted(failure),
+                    })?;
+                download_in_time(&settings, &client, Wanted::Current, target).await?
             }
             _ => download_from_any(&settings, target).await?,
         };
@@ -95,13 +128,42 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
     })
 }
 
+/// A client for one member. A login needs a quorum, so Kvorum also takes the password in place of a token.
+async fn client_without_quorum(settings: &Settings, endpoint: &str) -> Result<Client, Failure> {
+    let failure = match client_at(settings, endpoint).await {
+        Err(failure) if is_login_unanswered(&failure) => failure,
+        outcome => return outcome,
+    };
+    let client = Client::lazy(settings.config_without_login(endpoint)?)?;
+    // etcd would write that token to its log. It has no reports, and rejects this call before it reads the token.
+    match client.diagnostics().report().await {
+        Ok(_) => Ok(client),
+        Err(error) if session::is_refusal(&error) => Err(error.into()),
+        Err(_) => Err(failure),
+    }
+}
+
+fn is_login_unanswered(failure: &Failure) -> bool {
+    failure.exit_code != EXIT_BAD_ARGUMENTS && failure.cause != Some(EtcdError::AuthFailed)
+}
+
+/// The member may have waited for a quorum.
+fn timed_out(failure: Failure, wanted: Wanted) -> Failure {
+    if wanted == Wanted::Current { with_own_copy_hint(failure) } else { failure }
+}
+
+fn with_own_copy_hint(failure: Failure) -> Failure {
+    let detail = session::explanations([&*failure.detail, OWN_COPY_HINT]);
+    failure.with_detail(detail)
+}
+
 /// Downloads a snapshot from a healthy member. If that member fails, for example because it meets damage in its
 /// database, tries the other healthy members.
 async fn download_from_any(settings: &Settings, target: Target<'_>) -> Result<String, Failure> {
     let mut tried = Vec::new();
     let mut client = healthy_member(settings, &mut tried).await.map_err(interrupted)?;
     loop {
-        let failure = match download_in_time(settings, &client, target).await {
+        let failure = match download_in_time(settings, &client, Wanted::Current, target).await {
             Err(DownloadError::Member(failure)) => failure,
             saved => return Ok(saved?),
         };
@@ -129,8 +191,7 @@ async fn healthy_member(settings: &Settings, tried: &mut Vec<MemberId>) -> Resul
         }
         // An election may be under way.
         if began.elapsed() >= settings.command_timeout {
-            let hint = "to save what one member has, even without a quorum, give only its endpoint";
-            return Err(failed(format!("no healthy member: {}", roster.troubles_of_endpoints())).with_detail(hint));
+            return Err(with_own_copy_hint(failed(format!("no healthy member: {}", roster.troubles_of_endpoints()))));
         }
         tokio::time::sleep(probe::INTERVAL).await;
     }
@@ -181,16 +242,22 @@ impl From<DownloadError> for Failure {
 }
 
 /// Like [`download`], within the command's timeout.
-async fn download_in_time(settings: &Settings, client: &Client, target: Target<'_>) -> Result<String, DownloadError> {
+async fn download_in_time(
+    settings: &Settings,
+    client: &Client,
+    wanted: Wanted,
+    target: Target<'_>,
+) -> Result<String, DownloadError> {
     let limit = settings.long_command_timeout();
-    let saved = tokio::time::timeout(limit, download(settings, client, target, limit)).await;
-    saved.unwrap_or_else(|_| Err(failed("context deadline exceeded").into()))
+    let saved = tokio::time::timeout(limit, download(settings, client, wanted, target, limit)).await;
+    saved.unwrap_or_else(|_| Err(timed_out(failed("context deadline exceeded"), wanted).into()))
 }
 
 /// Downloads a snapshot to `target`. Returns its storage version.
 async fn download(
     settings: &Settings,
     client: &Client,
+    wanted: Wanted,
     target: Target<'_>,
     limit: Duration,
 ) -> Result<String, DownloadError> {
@@ -200,11 +267,17 @@ async fn download(
         let connection = client.connection().with_timeout(settings.dial_timeout);
         connection.ready().await.map_err(|error| failure(EXIT_INTERRUPTED, &error))?;
     }
-    let to_failure =
-        |error: Error| DownloadError::of_stream(&error, failure_saying(EXIT_INTERRUPTED, &error, stream_text(&error)));
+    let is_own_copy = wanted == Wanted::OwnCopy;
+    let to_failure = |error: Error| {
+        let failure = failure_saying(EXIT_INTERRUPTED, &error, stream_text(&error));
+        let is_late = error.kind() == ErrorKind::DeadlineExceeded;
+        DownloadError::of_stream(&error, if is_late { timed_out(failure, wanted) } else { failure })
+    };
     let watchdog = Watchdog::new(settings, client, Work::Snapshot);
     let client = client.with_timeout(limit);
-    let mut snapshot = watchdog.guard(client.maintenance().snapshot()).await.map_err(to_failure)?;
+    let maintenance = client.maintenance();
+    let begin = async { if is_own_copy { maintenance.own_copy().await } else { maintenance.snapshot().await } };
+    let mut snapshot = watchdog.guard(begin).await.map_err(to_failure)?;
     let mut progress = Progress::new(units::size);
     let mut written: u64 = 0;
     loop {

@@ -27,7 +27,7 @@ struct StatusJson<'a> {
     version: &'a str,
 }
 
-pub(super) fn status(parsed: &Parsed) -> Result<String, Failure> {
+pub(crate) fn status(parsed: &Parsed) -> Result<String, Failure> {
     let [path] = &parsed.operands[..] else {
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, "snapshot status requires exactly one argument"));
     };

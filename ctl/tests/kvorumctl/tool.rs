@@ -32,8 +32,8 @@ fn a_command_that_does_not_exist_fails() {
         command.args(line.split(' '));
         finish(command, "")
     };
-    for line in ["snapshot status file", "snapshot restore file --data-dir data", "snapshot status --help"] {
-        run(tools::kvorumctl(), line).check(1, &["unknown command", "`kvorumutl snapshot status`"]);
+    for line in ["snapshot restore file --data-dir data", "snapshot restore --help"] {
+        run(tools::kvorumctl(), line).check(1, &["unknown command", "`kvorumutl snapshot restore`"]);
     }
     for line in ["member lost", "member -- list", "help member lost", "help lost"] {
         run(tools::kvorumctl(), line).check(1, &["unknown command"]);

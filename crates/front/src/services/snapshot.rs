@@ -1,12 +1,15 @@
 //! `Maintenance.Snapshot`: streams the database as blobs; the last blob is its SHA-256.
+//!
+//! A snapshot has every write that was acknowledged before the call, unless the caller asks for this member's own copy.
 
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_api::Code;
-use kvorum_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use kvorum_api::etcdserverpb::{ResponseHeader, SnapshotResponse};
+use kvorum_api::{Code, EtcdError, SnapshotOptions};
 use kvorum_disk::bolt::snapshot::RunningDigest;
 use kvorum_member::core::Core;
+use kvorum_member::core::outages::Outage;
 use kvorum_member::limits::SNAPSHOT_BLOB_BYTES;
 use kvorum_member::storage::database_copies::{CopyEvent, Databases};
 use kvorum_telemetry::progress::TaskKind;
@@ -22,12 +25,13 @@ pub async fn serve(
     mut messages: MessageReader,
     respond: Responder,
 ) {
-    if let Err(status) = messages.request::<SnapshotRequest>().await {
-        return respond.fail(&status);
-    }
+    let options: SnapshotOptions = match messages.request_with(prost::Message::decode).await {
+        Ok(options) => options,
+        Err(status) => return respond.fail(&status),
+    };
     let Some(mut stream) = ServerStream::open(replies, call, respond) else { return };
     let began = Instant::now();
-    let sent = send(core, databases, &mut stream).await;
+    let sent = send(core, databases, options, &mut stream).await;
     core.metrics.backend_snapshot_seconds.observe_duration(began.elapsed());
     stream.end(sent);
 }
@@ -37,15 +41,54 @@ fn aborted(code: Code, reason: String) -> StreamAborted {
     Status::new(code, reason).into()
 }
 
-async fn send(core: &Core, databases: &Databases, stream: &mut ServerStream<'_>) -> Result<(), StreamAborted> {
+/// Waits until this member has applied every acknowledged write.
+async fn catch_up(core: &Core) -> Result<(), Status> {
+    let confirmation = async {
+        loop {
+            match core.linearize().await {
+                Err(EtcdError::LeaderChanged) => {}
+                outcome => return outcome,
+            }
+        }
+    };
+    let reason = match core.lifecycle.outages.first() {
+        // The only voter has applied each write before it acknowledged it.
+        Some(Outage::LostFiles) if core.status.is_alone() => return Ok(()),
+        Some(outage) => outage.text(),
+        None if core.is_linearized() => return Ok(()),
+        None => match tokio::time::timeout(core.config.request_timeout, confirmation).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(EtcdError::Stopped)) => return Err(EtcdError::Stopped.into()),
+            Ok(Err(_)) | Err(_) => "it has no quorum, or lags behind",
+        },
+    };
+    // Go's client would repeat an unavailable call, and hide this text.
+    let text = format!(
+        "this member may lack acknowledged writes: {reason}. Use another member, or save this member's own copy with \
+         `kvorumctl snapshot save --own-copy`"
+    );
+    Err(Status::new(Code::FailedPrecondition, text))
+}
+
+async fn send(
+    core: &Core,
+    databases: &Databases,
+    options: SnapshotOptions,
+    stream: &mut ServerStream<'_>,
+) -> Result<(), StreamAborted> {
     let began = Instant::now();
+    if !options.own_copy {
+        stream.unless_aborted(catch_up(core)).await??;
+    }
+    let header = core.current_header().filter(|_| options.wants_confirmation && !options.own_copy);
+
     let prepare = async {
         let permit = databases.turn().await;
         core.backend.wait_for_commit(|| core.is_stopping()).await.map(|()| permit)
     };
     let _permit = stream.unless_aborted(prepare).await??;
     tokio::select! {
-        sent = send_copy(core, databases, stream) => sent?,
+        sent = send_copy(core, databases, header, stream) => sent?,
         reason = databases.space_runs_out() => return Err(aborted(Code::ResourceExhausted, reason)),
     }
     let took = format!("{:?}", began.elapsed());
@@ -53,7 +96,12 @@ async fn send(core: &Core, databases: &Databases, stream: &mut ServerStream<'_>)
     Ok(())
 }
 
-async fn send_copy(core: &Core, databases: &Databases, stream: &mut ServerStream<'_>) -> Result<(), StreamAborted> {
+async fn send_copy(
+    core: &Core,
+    databases: &Databases,
+    mut header: Option<ResponseHeader>,
+    stream: &mut ServerStream<'_>,
+) -> Result<(), StreamAborted> {
     let mut copy = databases.copy(core.records.tasks.begin(TaskKind::SendingSnapshot), core.estimated_records());
     let mut sending = None;
     loop {
@@ -66,6 +114,7 @@ async fn send_copy(core: &Core, databases: &Databases, stream: &mut ServerStream
                     "sending database snapshot to client"
                 );
                 sending = Some(Sending {
+                    header: header.take(),
                     remaining_bytes: exported.file_bytes,
                     version: exported.storage_version,
                     digest: RunningDigest::default(),
@@ -86,22 +135,24 @@ async fn send_copy(core: &Core, databases: &Databases, stream: &mut ServerStream
             None => return Err(Status::new(Code::Internal, "the copy of the database was interrupted").into()),
         }
     }
-    let sending = sending.expect("a copy sends `Begun` before it ends");
+    let mut sending = sending.expect("a copy sends `Begun` before it ends");
     let digest = Bytes::copy_from_slice(&sending.digest.clone().finish());
     send_unless_stalled(databases, stream, sending.frame(digest)).await
 }
 
 struct Sending {
+    /// For the first response.
+    header: Option<ResponseHeader>,
     remaining_bytes: u64,
     version: String,
     digest: RunningDigest,
 }
 
 impl Sending {
-    fn frame(&self, blob: Bytes) -> Bytes {
+    fn frame(&mut self, blob: Bytes) -> Bytes {
         let remaining_bytes = self.remaining_bytes;
         let version = self.version.clone();
-        frame_of(&SnapshotResponse { header: None, remaining_bytes, blob, version })
+        frame_of(&SnapshotResponse { header: self.header.take(), remaining_bytes, blob, version })
     }
 }
 

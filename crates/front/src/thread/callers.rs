@@ -128,7 +128,7 @@ impl Callers {
                     for_why = false,
                     error = error.text(),
                     repeated,
-                    "invalid authentication was requested for a diagnosis"
+                    "invalid authentication was requested for a diagnosis or a snapshot"
                 );
             });
         });
@@ -144,7 +144,11 @@ impl Callers {
 
     /// Identifies the caller of a stream, and admits it.
     pub async fn admit_stream(&self, call: &mut Call) -> Result<(), EtcdError> {
-        let identity = self.identify(&call.credentials).await?;
+        let identity = match call.method {
+            // A member's own copy must be saved while no login works. If its users are outdated, so are its keys.
+            GrpcMethod::Snapshot => self.identify_for_diagnosis(&call.credentials).await?,
+            _ => self.identify(&call.credentials).await?,
+        };
         self.admit(call, identity, &[])
     }
 

@@ -9,7 +9,7 @@
 //! - The other members keep a leader without this member, so they have all data. The member stops, as etcd does.
 //!
 //! The member looks dead to clients until it knows whether the others have a leader. If they have none, it accepts
-//! clients again and answers with errors, so that any tool can save the snapshot.
+//! clients again and answers with errors, so that tools learn how to save the snapshot.
 
 use std::time::{Duration, Instant};
 

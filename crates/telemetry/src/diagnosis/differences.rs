@@ -120,5 +120,8 @@ fn replace(member: &Member) -> String {
 }
 
 fn keep_all() -> String {
-    format!("It is not known which data are right: save a snapshot of each member, and keep all of them. {COMPARE}")
+    format!(
+        "It is not known which data are right: save a snapshot of each member (`kvorumctl snapshot save --own-copy`), \
+         and keep all of them. {COMPARE}"
+    )
 }

@@ -33,8 +33,8 @@ const OF_LONG_WRITES: &[Cause] = &[BusyProcessor, HotPrefix, LaggingMember];
 
 const RENEW: &str =
     "Renew the certificate (`kvorumutl certs renew`, if that made it) and replace the file. No restart is needed.";
-const COMPARE_DATA: &str =
-    "Save a snapshot of each member, and compare them with `kvorumctl endpoint hashkv --cluster`.";
+const COMPARE_DATA: &str = "Save a snapshot of each member (`kvorumctl snapshot save --own-copy`), and \
+    compare them with `kvorumctl endpoint hashkv --cluster`.";
 
 fn row(meaning: &'static str, remedy: &'static str) -> Entry {
     Entry { meaning, remedy, consequences: &[], is_cluster_wide: false }
@@ -118,9 +118,9 @@ pub fn entry(cause: Cause) -> Entry {
         LostFiles => row("The [data directory of a running member](../problems/deleted-data-directory.md) was deleted, \
             moved, replaced or unmounted.",
             "Do not stop or restart the member: its open files may be the last copy of the data. Save them with \
-             `kvorumctl --endpoints=THIS_MEMBER snapshot save FILE`. If the files were moved or unmounted, put them \
-             back, and the member continues. Otherwise replace the member if the others have a leader. If they have \
-             none, save a snapshot of each of them too, and restore the one with the highest revision.")
+             `kvorumctl --endpoints=THIS_MEMBER snapshot save --own-copy FILE`. If the files were moved or unmounted, \
+             put them back, and the member continues. Otherwise replace the member if the others have a leader. If \
+             they have none, save each of them in the same way, and restore the snapshot with the highest revision.")
             .explains(&[NoLeader, MemberWithoutLeader, MemberNotServing, StalledDisk, StalledWrites, FailingRequests,
                         LeaderChanges, LaggingMember, LateFollower, RecentNoLeader, RecentDiskStall]),
         DamagedDatabase => row("A member has found [damage in its database](../problems/damaged-database.md). It \

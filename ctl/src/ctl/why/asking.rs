@@ -4,8 +4,6 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use futures_util::future::{join, join_all};
 use kvorum_api::kvorumpb::{ExamineRequest, ExamineResponse, MemberReport, SilentEndpoint};
 use kvorum_api::{Cause, Code, EtcdError};
@@ -21,7 +19,7 @@ use super::separate::{self, Comparison};
 use super::unexamined;
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 use crate::ctl::advertised::{is_local, is_on_this_machine, is_same, is_worth_asking, url_of, wants_tls};
-use crate::ctl::global::{Credentials, Settings, with_host};
+use crate::ctl::global::{Settings, with_host};
 use crate::ctl::line::{Line, Voters};
 use crate::ctl::session::{self, is_refusal};
 
@@ -312,15 +310,8 @@ impl<'a> Asking<'a> {
     }
 }
 
-/// A login needs a leader, so the password itself is the token.
 pub fn config(settings: &Settings, endpoint: &str) -> Result<kvorum_client::Config, Failure> {
-    let credentials = match &settings.credentials {
-        Credentials::Password { user, password } => {
-            &Credentials::Token(format!("Password {}.{}", STANDARD.encode(user), STANDARD.encode(password)))
-        }
-        other => other,
-    };
-    Ok(settings.config_of(&[endpoint.to_owned()], credentials, &settings.tls)?.for_diagnosis())
+    Ok(settings.config_without_login(endpoint)?.for_diagnosis())
 }
 
 /// Whether the endpoint runs etcd, or a version without reports.

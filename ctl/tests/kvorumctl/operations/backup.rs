@@ -1,10 +1,16 @@
-//! `snapshot save` with several endpoints, and snapshots in pipes.
+//! `snapshot save` with several endpoints and without a quorum, and snapshots in pipes.
 
 use std::fs::{self, File};
 
+use kvorum_api::etcdserverpb::{MemberPromoteRequest, SnapshotRequest};
+use kvorum_api::healthpb::HealthCheckRequest;
+use kvorum_api::healthpb::health_check_response::ServingStatus;
+use kvorum_api::healthpb::health_client::HealthClient;
 use kvorum_testkit::command::{Outcome, finish, kvorumutl};
 use kvorum_testkit::network::Flow;
 use kvorum_testkit::process::Program;
+use kvorum_testkit::tools;
+use kvorum_testkit::wait::{run, until};
 
 use super::{SILENCE_TIMEOUT, Site};
 
@@ -12,7 +18,9 @@ with_each_server!(
     no_learner_and_no_corrupt_member,
     a_snapshot_passes_through_standard_output_and_input,
     #[ignore = "long"]
-    no_member_that_is_cut_off
+    no_member_that_is_cut_off,
+    #[ignore = "long"]
+    a_member_that_is_cut_off_gives_only_its_own_copy
 );
 
 async fn no_learner_and_no_corrupt_member(program: Program) {
@@ -71,4 +79,71 @@ async fn no_member_that_is_cut_off(program: Program) {
     site.cluster.members[1].kill();
     site.run(&format!("snapshot save other {SILENCE_TIMEOUT}")).check(5, &["no healthy member", "only its endpoint"]);
     assert!(!site.home.join("other").exists());
+}
+
+fn revision_of(site: &Site, file: &str) -> i64 {
+    site.run(&format!("snapshot status {file} -w json")).json()["revision"].as_i64().expect("a revision")
+}
+
+async fn a_member_that_is_cut_off_gives_only_its_own_copy(program: Program) {
+    let (mut site, network) = Site::with_network(&program).await;
+    let early = site.cluster.client(2).put("key", "early").await;
+    network.set_boundary(&[2], Flow::Held, Flow::Held);
+    site.cluster.client(0).put("key", "late").await;
+    site.endpoints = site.cluster.members[2].url().to_owned();
+
+    site.run("snapshot save file").check(5, &["--own-copy"]);
+    assert!(!site.home.join("file").exists());
+    site.run("snapshot save file --own-copy").check(0, &[]);
+    assert_eq!(revision_of(&site, "file"), early);
+}
+
+#[test]
+#[ignore = "long"]
+fn without_a_quorum_etcds_clients_get_no_snapshot_and_a_password_gets_the_own_copy() {
+    run(async {
+        let mut site = Site::start(&Program::new("m", &tools::kvorum()), 2, &["--bcrypt-cost=4"]).await;
+        let revision = site.cluster.client(0).put("key", "value").await;
+        site.cluster.members[1].kill();
+        let begun = site.cluster.client(0).maintenance().snapshot(SnapshotRequest {}).await;
+        let refusal = begun.expect("headers").into_inner().message().await.expect_err("no snapshot");
+        assert!(refusal.message().contains("--own-copy"), "{refusal}");
+
+        site.cluster.members[1].restart().expect("it starts");
+        site.endpoints = site.cluster.members[0].url().to_owned();
+        site.enable_authentication();
+        site.run("user add ann:apple").check(0, &[]);
+        site.cluster.members[1].kill();
+        site.run("snapshot save file --dial-timeout=2s").check(5, &["--own-copy"]);
+        site.run("snapshot save file --dial-timeout=2s --own-copy").check(0, &[]);
+        assert_eq!(revision_of(&site, "file"), revision);
+        for (user, refusal) in [("root:wrong", "authentication failed"), ("ann:apple", "permission denied")] {
+            site.user = user;
+            site.run("snapshot save other --dial-timeout=2s --own-copy").check(5, &[refusal]);
+        }
+    });
+}
+
+#[test]
+fn a_learner_gives_a_current_snapshot_and_serves_only_after_its_promotion() {
+    run(async {
+        let program = Program::new("m", &tools::kvorum());
+        let mut site = Site::start(&program, 1, &[]).await;
+        site.cluster.join(&program, true, 0).await;
+        let revision = site.cluster.client(0).put("key", "value").await;
+        let learner = &site.cluster.members[1];
+        site.run(&format!("snapshot save file --endpoints={}", learner.url())).check(0, &[]);
+        assert_eq!(revision_of(&site, "file"), revision);
+
+        let mut health = HealthClient::connect(learner.url().to_owned()).await.expect("a connection");
+        let mut changes = health.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
+        let mut next = async || changes.message().await.expect("no error").expect("a status").status();
+        assert_eq!(next().await, ServingStatus::NotServing);
+        let checked = health.check(HealthCheckRequest::default()).await.expect("a status");
+        assert_eq!(checked.into_inner().status(), ServingStatus::NotServing);
+        let promote =
+            async || site.cluster.client(0).cluster().member_promote(MemberPromoteRequest { id: learner.id }).await;
+        until("the learner is promoted", promote).await;
+        assert_eq!(next().await, ServingStatus::Serving);
+    });
 }

@@ -176,11 +176,13 @@ async fn a_leader_leaves_to_the_others_and_the_last_members_keep_the_data() {
     let has_leader = || http::metric(cluster.members[2].url(), "etcd_server_has_leader");
     until_value("the third member has no leader", has_leader, |has| *has == Some(0.0)).await;
     assert!(cluster.client(2).try_put(put("key", "2")).await.is_err());
-    assert_eq!(rescue(&cluster.members[1], ""), written);
+    assert_eq!(rescue(&cluster.members[1], " --own-copy"), written);
 
-    // Tools that do not mark their connections, such as etcdctl, can save the data too.
+    // Tools that do not mark their connections, such as etcdctl, learn how to save the data.
     let paused = cluster.client(1);
-    until("any client gets a snapshot", async || paused.maintenance().snapshot(SnapshotRequest {}).await).await;
+    let begun = until("any client is answered", async || paused.maintenance().snapshot(SnapshotRequest {}).await).await;
+    let refusal = begun.into_inner().message().await.expect_err("the member may lack writes");
+    assert!(refusal.message().contains("--own-copy"), "{refusal}");
 }
 
 #[tokio::test]
