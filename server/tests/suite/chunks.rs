@@ -123,7 +123,7 @@ fn a_message_of_a_websocket_is_one_frame() {
             let value = next_frame(&mut watch)["result"]["events"][0]["kv"]["value"].take();
             assert_eq!(value.as_str().map(str::len), Some(bytes / 3 * 4));
         }
-        let mut range = open_websocket(&member, "/v3/kv/range", r#"{"key":"AA==","range_end":"AA=="}"#);
-        assert_eq!(next_frame(&mut range)["kvs"].as_array().map(Vec::len), Some(4));
+        let mut unknown = open_websocket(&member, "/v3/unknown", "{}");
+        assert_eq!(next_frame(&mut unknown)["message"], "Not Found");
     });
 }

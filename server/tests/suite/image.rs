@@ -35,8 +35,10 @@ fn a_password_that_is_too_long_never_leaves_the_store_open() {
 
     let settings = member.folder().join("opt/bitnami/etcd/conf");
     std::fs::create_dir_all(&settings).expect("a folder");
-    std::fs::write(settings.join("etcd.yaml"), "bcrypt-cost: 4").expect("a file");
-    assert!(member.restart().is_err() && member.log().contains("cannot be enabled"), "{}", member.log());
+    let (data, client, peer) = (member.folder().file("data"), member.url(), member.peer_url());
+    let text = format!("data-dir: {data}\nlisten-client-urls: {client}\nlisten-peer-urls: {peer}");
+    std::fs::write(settings.join("etcd.yaml"), text).expect("a file");
+    assert!(member.restart().is_err() && member.log().matches("at most 72 bytes").count() == 2, "{}", member.log());
 }
 
 fn run_shell(program: &std::path::Path, options: &str, script: &str) -> (Option<i32>, String, String) {

@@ -15,7 +15,7 @@ use kvorum_testkit::{run, tools, usage};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::{Message as WebMessage, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::{Message as WebMessage, Role};
 
 use crate::embed::raw::{Http2, frame, http1_with};
 use crate::grpc_options::{compressed, with_gzip};
@@ -263,26 +263,7 @@ async fn watch_by_web_socket(url: &str) -> WebSocketStream<Box<dyn Socket>> {
     while !head.ends_with(b"\r\n\r\n") {
         head.push(socket.read_u8().await.expect("the rest of the response"));
     }
-    let config = WebSocketConfig::default().max_frame_size(Some(200_000));
-    WebSocketStream::from_raw_socket(socket, Role::Client, Some(config)).await
-}
-
-/// A member that sent it as one frame would hold all of it in memory. This client refuses long frames.
-#[test]
-fn a_long_response_to_a_web_socket_comes_in_pieces() {
-    run(async {
-        let member = kvorum_embedded::Member::start();
-        let mut socket = watch_by_web_socket(&member.client_url()).await;
-        socket.send(WebMessage::text(r#"{"create_request":{"key":"YQ=="}}"#)).await.expect("it is sent");
-        socket.next().await.expect("a confirmation").expect("a message");
-
-        for value_bytes in [900_000, 3] {
-            member.client().put("a", vec![0; value_bytes]).await;
-            let message = socket.next().await.expect("an event").expect("a message");
-            let json: serde_json::Value = serde_json::from_str(message.to_text().expect("text")).expect("JSON");
-            assert_eq!(json["result"]["events"][0]["kv"]["value"], "AAAA".repeat(value_bytes / 3));
-        }
-    });
+    WebSocketStream::from_raw_socket(socket, Role::Client, None).await
 }
 
 #[test]

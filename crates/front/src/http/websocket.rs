@@ -34,7 +34,7 @@ use super::chunks::Framing;
 use super::context::{HttpContext, gateway_method, gateway_route, refuse};
 use super::gateway;
 use super::shared_stream::SharedStream;
-use crate::limits::{JSON_CHUNK_BYTES_FLOOR, WEBSOCKET_MESSAGE_BYTES_MAX};
+use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
 use crate::transport::PortContent;
 
 /// Appended to the client's key to compute the answer (RFC 6455).
@@ -105,8 +105,7 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
     // Pieces of the request that the call has not read yet. Until it has, no more are read from the client.
     let mut pending: VecDeque<Bytes> = VecDeque::new();
     let is_stream = gateway_method(head.uri.path()).is_some_and(|method| method.is_streaming());
-    // The gateway collects the messages of a stream by itself.
-    let mut line = Line::new(if is_stream { 0 } else { JSON_CHUNK_BYTES_FLOOR });
+    let mut is_inside_message = false;
     loop {
         tokio::select! {
             permit = sender.reserve(), if !pending.is_empty() => match permit {
@@ -130,64 +129,30 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
             data = output.next() => {
                 let Some(data) = data else { break };
                 // The client must not take the first part of a message for the whole.
-                let Ok(data) = data else { return };
-                if line.add(data, socket.get_mut()).await.is_err() {
+                let Ok(mut piece) = data else { return };
+                let end = piece.end_mut();
+                let has_newline = end.ends_with(b"\n");
+                end.truncate(end.len() - usize::from(has_newline));
+                // A unary call waits for the end of its request, which never comes. So it can only fail, in one piece.
+                let is_final = has_newline || !is_stream;
+                let kind = if std::mem::replace(&mut is_inside_message, !is_final) { Data::Continue } else { Data::Text };
+                if send_frame(socket.get_mut(), kind, is_final, piece).await.is_err() {
                     return;
                 }
             }
         }
     }
-    if line.is_empty() || line.send_frame(true, socket.get_mut()).await.is_ok() {
-        drop(socket.close(None).await);
-    }
+    drop(socket.close(None).await);
 }
 
-/// A line of the gateway's output, which becomes one text message. Its frames bypass the WebSocket library, which would
-/// copy them into a buffer that the memory budget does not count. That library has been flushed after each read.
-struct Line {
-    unsent: Vec<Chunk>,
-    unsent_bytes: usize,
-    /// A frame is sent before the end of the line once it has more than this many bytes.
-    gathered_bytes_max: usize,
-    has_sent_frame: bool,
-}
-
-impl Line {
-    fn new(gathered_bytes_max: usize) -> Self {
-        Self { unsent: Vec::new(), unsent_bytes: 0, gathered_bytes_max, has_sent_frame: false }
-    }
-
-    /// Adds the next piece, which may end with the line's newline, and sends a frame if one is due.
-    async fn add(&mut self, mut piece: Chunk, connection: &mut SharedStream) -> io::Result<()> {
-        let end = piece.end_mut();
-        let is_final = end.ends_with(b"\n");
-        end.truncate(end.len() - usize::from(is_final));
-        self.unsent_bytes += piece.remaining();
-        self.unsent.push(piece);
-        if is_final || self.unsent_bytes > self.gathered_bytes_max {
-            self.send_frame(is_final, connection).await?;
-        }
-        Ok(())
-    }
-
-    async fn send_frame(&mut self, is_final: bool, connection: &mut SharedStream) -> io::Result<()> {
-        let kind = if std::mem::replace(&mut self.has_sent_frame, !is_final) { Data::Continue } else { Data::Text };
-        let header = FrameHeader { is_final, opcode: OpCode::Data(kind), ..FrameHeader::default() };
-        let mut head = Vec::new();
-        header.format(std::mem::take(&mut self.unsent_bytes) as u64, &mut head).expect("memory can be written");
-
-        // The head shares a system call with the first piece.
-        let mut head = &head[..];
-        for piece in std::mem::take(&mut self.unsent) {
-            connection.write_all_buf(&mut Buf::chain(&mut head, piece)).await?;
-        }
-        connection.write_all(head).await?;
-        connection.flush().await
-    }
-
-    fn is_empty(&self) -> bool {
-        self.unsent_bytes == 0 && !self.has_sent_frame
-    }
+/// Bypasses the WebSocket library, which would copy the frame into a buffer that the memory budget does not count. That
+/// library must have been flushed.
+async fn send_frame(connection: &mut SharedStream, kind: Data, is_final: bool, piece: Chunk) -> io::Result<()> {
+    let header = FrameHeader { is_final, opcode: OpCode::Data(kind), ..FrameHeader::default() };
+    let mut head = Vec::new();
+    header.format(piece.remaining() as u64, &mut head).expect("memory can be written");
+    connection.write_all_buf(&mut Buf::chain(&head[..], piece)).await?;
+    connection.flush().await
 }
 
 /// The headers for the gateway. Browsers cannot set `Authorization` here, so the token comes in the list of protocols,
