@@ -205,6 +205,7 @@ fn maintenance_calls<'a>(client: &'a Client, url: &'a str) -> Calls<'a> {
         "maintenance::enable_downgrade" => maintenance.enable_downgrade("3.1"),
         "maintenance::cancel_downgrade" => maintenance.cancel_downgrade(),
         "maintenance::snapshot" => maintenance.snapshot(),
+        "maintenance::own_copy" => maintenance.own_copy(),
         "save::save_snapshot" => save_snapshot(client),
         "maintenance::next" => async {
             let mut snapshot = maintenance.snapshot().await?;
