@@ -269,9 +269,11 @@ impl Maintenance {
     /// # Errors
     /// The errors common to all calls. Without a quorum, and at etcd's learners, only [`Self::own_copy`] works.
     pub async fn snapshot(&self) -> Result<Snapshot> {
+        crate::runtime::check()?;
         let timeout = self.connection.timeout();
         let deadline = deadline_after(timeout);
-        let current = self.current_member((timeout / 2).min(CONFIRMATION_TIME_MAX)).await;
+        let confirmation_time = (timeout / 2).min(CONFIRMATION_TIME_MAX);
+        let current = tokio::time::timeout(confirmation_time, self.current_member()).await.ok().flatten();
 
         // A member of Kvorum can confirm a snapshot by itself where it serves no read, for example as a learner.
         let options = SnapshotOptions { own_copy: false, wants_confirmation: current.is_none() };
@@ -299,14 +301,14 @@ impl Maintenance {
 
     /// A connection to the first member that answers a linearizable read, and so has every acknowledged write. etcd
     /// sends a snapshot without that check.
-    async fn current_member(&self, timeout: Duration) -> Option<Connection> {
+    async fn current_member(&self) -> Option<Connection> {
         let members = match self.connection.has_fixed_endpoint() || self.connection.endpoints().len() < 2 {
             true => vec![self.connection.clone()],
             false => self.connection.endpoints().iter().map(|one| self.connection.with_endpoint(one)).collect(),
         };
         let read = async |member: Connection| {
             let request = RangeRequest { key: Bytes::from_static(b"\0"), count_only: true, ..RangeRequest::default() };
-            let answer: Result<RangeResponse> = member.with_timeout(timeout).call(method::RANGE, &request).await;
+            let answer: Result<RangeResponse> = member.call(method::RANGE, &request).await;
             answer.ok().map(|_| member)
         };
         let mut answers: FuturesUnordered<_> = members.into_iter().map(read).collect();
