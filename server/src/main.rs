@@ -270,13 +270,12 @@ fn run(mut running: Running, config: &Config, mut stop_requests: StopRequests) -
         }
     };
 
-    // A member that needs a damaged record for a log entry fails, instead of asking for a restart. A second start with
-    // `--force-new-cluster` would remove the other members again.
+    // A member that needs a damaged record for a log entry fails, instead of asking for a restart.
     let has_failed_on_damage = is_damaged && lifecycle.failure().is_some() && config.cluster.auto_repair;
     let needs_restart = has_failed_on_damage || *lifecycle.watch_wants_restart().borrow();
     // Telling the other members the last error may have taken seconds.
     let signal = signal.or_else(|| stop_requests.arrived());
-    if needs_restart && signal.is_none() && !config.cluster.force_new_cluster { restart::run_again() } else { code }
+    if needs_restart && signal.is_none() { restart::run_again() } else { code }
 }
 
 /// Returns the signal, or `None` if the member stops for another reason.

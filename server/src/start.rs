@@ -53,6 +53,7 @@ mod stored_versions;
 mod take_over;
 mod warnings;
 
+use kvorum_cluster::verdict::Exposure;
 use kvorum_config::{Config, Misconfiguration};
 use kvorum_disk::RealFileSystem;
 use kvorum_disk::wal::Wal;
@@ -65,16 +66,27 @@ pub use error::StartError;
 pub use running::Running;
 
 /// Starts a member and returns once it serves clients. The configuration must be valid. A member of a larger cluster
-/// only serves once a majority of the members is running; this waits for as long as that takes.
+/// only serves once a majority of the members is running, and in a new cluster all of them; this waits for as long as
+/// that takes.
 pub fn start(config: &crate::config::Config) -> Result<Running, StartError> {
-    let running = begin(config)?;
+    let running = check_and_launch(config.grouped())?;
     running.wait_until_ready()?;
     Ok(running)
 }
 
 /// Starts a member without waiting for a leader. [`Running::wait_until_ready`] waits until the member serves clients.
+///
+/// A founder of a new cluster waits here until the other founders run, unless its peer URLs are on loopback. So one
+/// thread can begin all members of a test cluster. Give `--wait-for-founders` to make such a member wait too.
 pub fn begin(config: &crate::config::Config) -> Result<Running, StartError> {
-    let config = config.grouped().with_absolute_folders();
+    let mut config = config.grouped();
+    config.cluster.wait_for_founders &=
+        config.cluster.awaits_admission || config.verdict_flags().exposure == Exposure::Network;
+    check_and_launch(config)
+}
+
+fn check_and_launch(config: Config) -> Result<Running, StartError> {
+    let config = config.with_absolute_folders();
     for misconfiguration in config.misconfigurations().iter().map(Misconfiguration::to_message) {
         tracing::warn!(for_why = false, hint = misconfiguration.remedy, "{}", misconfiguration.problem);
     }

@@ -6,12 +6,14 @@
 //! Nothing here opens a connection: peers are queried through [`Peers`]. Times are arguments, except for the deadlines
 //! of name lookups in [`addresses`] and `srv`.
 //!
-//! `lost_majority` decides whether a survivor may continue its cluster alone.
+//! `lost_majority` decides whether a survivor may continue its cluster alone, and [`lone_member`] what a member without
+//! peers accepts.
 
 pub mod addresses;
 pub mod bootstrap;
 pub mod flags;
 pub mod forced;
+pub mod lone_member;
 pub mod lost_majority;
 pub mod monitor;
 pub mod reconfiguration;

@@ -85,8 +85,6 @@ pub enum Veto {
     UncomparableSurvivor(String),
     #[error("the log of this member has changed since you were asked. Run the command again")]
     LogHasChanged,
-    #[error("this member runs with --force-new-cluster. Remove that flag, restart the member, and try again")]
-    ForceFlag,
     #[error("cannot keep a copy of the data: {0}. Make room, or copy the data elsewhere and add --no-copy")]
     CopyFailed(String),
 }
@@ -119,7 +117,7 @@ impl Fate {
             Some(Answer::Rejected(_)) => Self::Rejecting,
             Some(Answer::Cluster(list)) if list.cluster_id != cluster.cluster_id => Self::OtherData,
             Some(Answer::Cluster(_) | Answer::Starting) => Self::Starting,
-            Some(Answer::Empty | Answer::Joining) => Self::EmptyDisk,
+            Some(Answer::Empty | Answer::EmptyButRejected(_) | Answer::Joining) => Self::EmptyDisk,
             Some(Answer::Repairing) => Self::UnusableFiles,
         }
     }

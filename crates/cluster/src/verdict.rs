@@ -30,7 +30,7 @@ pub use evidence::{
 };
 pub use explanation::REMOVED;
 pub use witnesses::Publication;
-use witnesses::{missing_witnesses, wait_for_silent_founders, wait_for_witnesses};
+use witnesses::{wait_for_rejecting_peers, wait_for_silent_founders, wait_for_witnesses};
 
 /// How long a starting member waits for other members to connect to its peer port. Members retry a refused connection
 /// every 100 ms, so every member that expects a peer at this address has connected within this time.
@@ -51,7 +51,7 @@ pub enum Verdict {
     /// initial members have started this cluster and this member has never run in it.
     Found,
     /// The disk is empty, and the member joins `cluster` as `member_id`: that member was added and has never run, or is
-    /// an initial member of a restored cluster. With `--auto-repair`, an initial member that starts late joins too.
+    /// an initial member of a restored cluster. An initial member that starts late joins too.
     Join { member_id: MemberId, cluster: PeerMembers },
     /// The disk is empty, and the cluster exists but does not list this member. The member must be added to the cluster
     /// first.
@@ -186,7 +186,11 @@ pub fn decide(evidence: &Evidence) -> Verdict {
 fn before_joining(evidence: &Evidence, is_own: impl Fn(&Member) -> bool) -> Verdict {
     let entries = entries(evidence, |_, member| is_own(member));
     if let Some((cluster, member)) = entries.clone().find(|(_, member)| !has_run(evidence, member.id)) {
-        return join(evidence, cluster, member);
+        return match evidence.flags.intent {
+            // `kvorumctl member start` only prepares the server's start, which then waits for the witnesses.
+            Intent::Join => Verdict::Join { member_id: member.id, cluster: cluster.clone() },
+            _ => join(evidence, cluster, member),
+        };
     }
     match entries.max_by_key(|(_, member)| member.has_started()) {
         Some((cluster, member)) => lost_everything(cluster, member),
@@ -219,14 +223,8 @@ fn before_founding(evidence: &Evidence, founding: &Founding) -> Verdict {
         return Verdict::StayOut(Objection::CalledByCluster(caller.clone()));
     }
 
-    // Without these flags, a majority founds its cluster beside a founder with a wrong certificate, as in etcd.
-    if evidence.flags.repairs_itself || founding.waits_for_all {
-        let of_founder = founding.others.iter().find_map(|other| rejection_of(other, &evidence.answers));
-        // A rejected caller may be a mere probe, so it counts only where no founder can be asked.
-        let of_caller = evidence.peer_port.rejection.as_deref().filter(|_| founding.others.is_empty());
-        if let Some(reason) = of_founder.or(of_caller) {
-            return Verdict::Wait(Pending::Rejection(reason.to_owned()));
-        }
+    if let Some(wait) = wait_for_rejecting_peers(evidence, founding) {
+        return wait;
     }
 
     let awaited: Vec<Member> =
@@ -276,21 +274,12 @@ fn beside_running_cluster(evidence: &Evidence, founding: &Founding) -> Option<Ve
 /// The verdict for a member that would found a cluster, if the running `cluster` lists it as `member`, which has never
 /// run.
 fn enter_running_cluster(evidence: &Evidence, founding: &Founding, cluster: &PeerMembers, member: &Member) -> Verdict {
-    let awaited = missing_witnesses(evidence, founding, cluster, member);
-    if founding.waits_for_all && !awaited.is_empty() {
-        return Verdict::Wait(Pending::Founders(awaited));
-    }
-
     // A late founder that bootstraps looks like one of a new cluster until it gets the data, and could found the
-    // cluster again with a member that loses its disk meanwhile. So with `--auto-repair`, it joins instead.
+    // cluster again with a member that loses its disk meanwhile. So it joins instead.
     let is_late_founder = (cluster.cluster_id, member.id) == founding.ids();
-    if is_late_founder && !evidence.flags.repairs_itself {
-        return Verdict::Found;
-    }
-
     let has_begun_to_join = successor::promotes_itself(member.id) || StartMark::of(member) == Some(evidence.mark);
     match join(evidence, cluster, member) {
-        verdict if is_late_founder || founding.waits_for_all || has_begun_to_join => verdict,
+        verdict if is_late_founder || founding.awaits_admission || has_begun_to_join => verdict,
         // Further answers may show that the member has run, and needs a repair instead of other flags.
         wait @ Verdict::Wait(Pending::Witnesses(_)) => wait,
         _ => Verdict::StayOut(Objection::ExpectedToJoin { member: member.clone(), cluster_id: cluster.cluster_id }),
@@ -305,13 +294,12 @@ fn join(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Verdict 
 
 /// Whether this member must wait for `other`, a member of `--initial-cluster`, before it founds the cluster.
 ///
-/// There is no wait if `other` has an empty disk or has just founded this cluster. Otherwise this member waits while
-/// `other` has opened its port but does not answer yet. As in etcd, it does not wait for a member that is down, unless
-/// `--wait-for-founders` is given.
+/// There is no wait if `other` has an empty disk or has just founded this cluster. With `--wait-for-founders=false`,
+/// this member waits only while `other` has opened its port but does not answer yet.
 fn is_awaited(evidence: &Evidence, founding: &Founding, other: &Member) -> bool {
     let mut answers = other.peer_urls.iter().filter_map(|url| evidence.answers.get(url));
     let was_empty = |answer: &Answer| match answer {
-        Answer::Empty | Answer::Joining => true,
+        Answer::Empty | Answer::Joining | Answer::EmptyButRejected(_) => true,
         // The other founder has just founded this cluster, which has not served yet.
         Answer::Cluster(cluster) => cluster.cluster_id == founding.cluster_id && !cluster.members.is_empty(),
         Answer::Silent | Answer::Rejected(_) | Answer::Starting | Answer::Repairing => false,
@@ -374,9 +362,13 @@ fn while_running(evidence: &Evidence, data: &Data, running: &Running) -> Verdict
     }
 
     if !is_at_own_address(evidence, data) {
-        return match evidence.peer_port.strangers.first() {
+        // Anybody can connect in another cluster's name. So the only voter also needs the caller's member list.
+        let is_believed = |caller: &&Caller| !data.is_only_voter() || evidence.confirms(caller);
+        let has_asked_callers = evidence.urls_to_ask().all(|url| evidence.answers.contains_key(url));
+        return match evidence.peer_port.strangers.iter().find(is_believed) {
             _ if evidence.peer_port.listened < LATE_CALLS_TIME => Verdict::Wait(Pending::Callers),
             Some(caller) => Verdict::StayOut(Objection::AddressOfOtherCluster(caller.clone())),
+            None if !evidence.peer_port.strangers.is_empty() && !has_asked_callers => Verdict::Wait(Pending::Callers),
             // The member was moved, or its flags name no address. No other cluster expects a member here.
             None => Verdict::Serve,
         };
@@ -405,7 +397,8 @@ fn has_listened(evidence: &Evidence, over_network: Duration) -> bool {
 /// member founded a cluster again on an empty disk while the others were down, or runs on a copy from the time when it
 /// was alone.
 ///
-/// A cluster of several voters is never stopped in this way, because a single forgotten machine could then stop it.
+/// Only a member list that this member has fetched counts, because anybody can connect in a member's name. A cluster of
+/// several voters is never stopped in this way, because a single forgotten machine could then stop it.
 fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option<Objection> {
     let flags = &evidence.flags;
     let own = data.own()?;
@@ -421,19 +414,10 @@ fn former_cluster(evidence: &Evidence, data: &Data, running: &Running) -> Option
         return None;
     }
 
-    let listed = evidence.clusters().find_map(|(url, cluster)| {
+    evidence.clusters().find_map(|(url, cluster)| {
         let is_own = |member: &&Member| is_same_member(flags, (data.cluster_id, own.id), cluster, member);
         let member = cluster.members.iter().find(is_own).filter(|_| is_ahead(cluster, flags, data, running))?;
         Some(Objection::FormerCluster { cluster_id: cluster.cluster_id, peer_urls: url.to_owned(), own_id: member.id })
-    });
-
-    // An unknown member that connects here also counts without its member list. That list cannot be fetched if the
-    // member announces a wrong peer URL, as it may after a restart with fewer flags.
-    listed.or_else(|| {
-        let caller =
-            evidence.unknown_members().next().filter(|_| running.is_original() && running.knows_all_members)?;
-        let peer_urls = caller.peer_urls.clone();
-        Some(Objection::FormerCluster { cluster_id: caller.cluster_id, peer_urls, own_id: own.id })
     })
 }
 

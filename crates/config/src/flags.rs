@@ -297,7 +297,7 @@ flags! {
 
     Unsafe {
         /// Start a new cluster with this member alone, from its data. For disaster recovery when the majority of the
-        /// members is lost.
+        /// members is lost. Ignored if the member's last run had this flag too.
         FORCE_NEW_CLUSTER: Bool = "force-new-cluster", default "false";
         /// Do not wait until data is on disk. Loses acknowledged writes when the machine crashes.
         UNSAFE_NO_FSYNC: Bool = "unsafe-no-fsync", default "false";
@@ -337,8 +337,9 @@ flags! {
         /// archive. The flag may stay too: it does not cover the timeline of the new cluster.
         ABANDON_TIMELINE: Unsigned = "abandon-timeline", default "0";
         /// With an empty data directory, found a cluster only when every member of --initial-cluster has answered that
-        /// it has no data either. If the cluster exists, wait until it has added this member, and join it.
-        WAIT_FOR_FOUNDERS: Bool = "wait-for-founders", default "false";
+        /// it has no data either. With false, members that lose their disks while the others are down can found an
+        /// empty cluster. If true is given and the cluster exists, wait until it has added this member, and join it.
+        WAIT_FOR_FOUNDERS: Bool = "wait-for-founders", default "true";
         /// If this member's data are damaged, missing or an older copy, move them aside, and let the member replace
         /// itself with a copy of the other members' data.
         AUTO_REPAIR: Bool = "auto-repair", default "false";

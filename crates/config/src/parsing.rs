@@ -316,6 +316,7 @@ impl Config {
                 is_initial_cluster_given: values.get(&flags::INITIAL_CLUSTER) != DEFAULT_INITIAL_CLUSTER,
                 avoid_leadership: values.get(&flags::AVOID_LEADERSHIP),
                 wait_for_founders: values.get(&flags::WAIT_FOR_FOUNDERS),
+                awaits_admission: values.get(&flags::WAIT_FOR_FOUNDERS) && values.is_given(&flags::WAIT_FOR_FOUNDERS),
                 auto_repair: values.get(&flags::AUTO_REPAIR),
                 initial_cluster_state: match values.get(&flags::INITIAL_CLUSTER_STATE).as_str() {
                     "existing" => ClusterState::Existing,

@@ -100,6 +100,9 @@ pub struct ClusterConfig {
     pub initial_cluster_state: ClusterState,
     /// Found a cluster only when every member of `initial_cluster` has answered that it has no data.
     pub wait_for_founders: bool,
+    /// `--wait-for-founders` is given as true, as by `kvorumctl member start`. A founder whose cluster exists then
+    /// waits until it was added or replaced there, instead of exiting.
+    pub awaits_admission: bool,
     /// A member whose data are damaged, missing or an older copy replaces itself.
     pub auto_repair: bool,
     /// The member hands the leadership on whenever a member without this setting can take it.

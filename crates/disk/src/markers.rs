@@ -68,6 +68,8 @@ pub enum Marker {
     DataLoss,
     /// The disk is an older copy, or was one.
     Rollback,
+    /// An empty file: the member's last run had `--force-new-cluster`.
+    ForceUsed,
     /// When the last repair began, and how far it has come.
     Repair,
     /// A member without data has seen that its cluster exists.
@@ -91,6 +93,7 @@ impl Marker {
             Self::Replay => "replay",
             Self::DataLoss => "data-loss",
             Self::Rollback => "rollback",
+            Self::ForceUsed => "force-used",
             Self::Repair => "repair",
             Self::ClusterExists => "cluster-exists",
             Self::RecoverRequest => "recover-request",

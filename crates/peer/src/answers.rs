@@ -18,6 +18,7 @@ use super::contract::{HashKvQuestion, LeaseRefusal};
 use super::http_client::{BodyError, collect};
 use super::identity::{self, CLUSTER_ID, CLUSTER_ID_MISMATCH, FIRST_ELECTION, HISTORY, LOG_HOLDERS};
 use super::reply::{Reply, answer, failure, with_cluster_id, wrong_method};
+use super::serve::NO_PEERS;
 use crate::limits::{PEER_LEASE_REQUEST_BYTES_MAX, PEER_REQUEST_BYTES_MAX};
 use kvorum_base::ids::to_hex;
 use kvorum_cluster::reconfiguration::promotion_refused_page;
@@ -235,6 +236,10 @@ async fn lease_page(shared: &SharedTransport, request: &mut Request<Incoming>, p
         Err(BodyError::TooLong) => return failure(StatusCode::PAYLOAD_TOO_LARGE, "request body too large"),
         Err(BodyError::Broken(_)) => return failure(StatusCode::BAD_REQUEST, "error reading body"),
     };
+
+    if shared.events.has_no_peers() {
+        return failure(StatusCode::BAD_REQUEST, NO_PEERS);
+    }
 
     let unreadable = || failure(StatusCode::BAD_REQUEST, "error unmarshalling request");
     let answered = if path == LEASES {

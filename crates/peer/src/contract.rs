@@ -72,6 +72,17 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// Whether `member_id` was permanently removed from the cluster.
     fn is_removed(&self, member_id: MemberId) -> bool;
 
+    /// Whether this member is the only one of its cluster. The transport then answers no caller's stream request or
+    /// lease request, and connects to no caller.
+    fn has_no_peers(&self) -> bool {
+        false
+    }
+
+    /// Whether a message that was posted to the peer port may be [received](Self::receive).
+    fn admits_posted(&self, _message: &raftpb::Message) -> bool {
+        true
+    }
+
     /// A member that is not in the local member list has asked for a stream. Messages can be sent to it.
     fn unknown_caller(&self, _member_id: MemberId) {}
 

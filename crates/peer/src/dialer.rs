@@ -16,6 +16,7 @@ use kvorum_net::tls::{OutgoingTls, TlsOptions};
 use tokio::net::TcpStream;
 
 use super::http_client::Connection;
+use super::identity::EMPTY_DISK_PROTOCOL;
 use super::idle_connections::IdleConnections;
 use super::timed::{PeerStream, Timed, timed_out};
 
@@ -87,17 +88,29 @@ impl Dialer {
         Connection::over(self.connect(url, dial_timeout, write_timeout).await?).await
     }
 
+    /// Whether the member at `url` says in a TLS handshake that it starts with an empty disk.
+    pub(super) async fn is_told_of_empty_disk(&self, url: &Url) -> bool {
+        let ask = async {
+            let socket = open_socket(url, self.local_address).await?;
+            self.tls.chooses_protocol(socket, host_of(url), EMPTY_DISK_PROTOCOL).await
+        };
+        uses_tls(url) && matches!(tokio::time::timeout(self.connect_time_max(), ask).await, Ok(Ok(true)))
+    }
+
     async fn connect(&self, url: &Url, dial_timeout: Duration, write_timeout: Duration) -> io::Result<PeerStream> {
         let connecting = tokio::time::timeout(dial_timeout, open_socket(url, self.local_address));
         let socket = connecting.await.map_err(|_| timed_out("dial"))??;
         set_peer_options(&socket, write_timeout)?;
-        let host = if url.host().is_empty() { "localhost" } else { without_zone(url.host()) };
         let stream = match uses_tls(url) {
-            true => self.tls.connect(socket, host).await.map_err(classify_handshake)?,
+            true => self.tls.connect(socket, host_of(url)).await.map_err(classify_handshake)?,
             false => Stream::Plain(socket),
         };
         Ok(Timed::new(stream, write_timeout))
     }
+}
+
+fn host_of(url: &Url) -> &str {
+    if url.host().is_empty() { "localhost" } else { without_zone(url.host()) }
 }
 
 pub(super) fn uses_tls(url: &Url) -> bool {

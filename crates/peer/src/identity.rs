@@ -50,6 +50,10 @@ const FORK: HeaderName = HeaderName::from_static("x-kvorum-fork");
 /// responses on the peer port.
 pub const EMPTY_DISK: HeaderName = HeaderName::from_static("x-kvorum-empty-disk");
 
+/// The ALPN protocol with which a member says the same as with [`EMPTY_DISK`] to a peer whose request cannot succeed,
+/// because one of the two rejects the other's certificate.
+pub const EMPTY_DISK_PROTOCOL: &[u8] = b"kvorum-empty-disk";
+
 /// Says that the responding member has no member list to give, but knows that its cluster exists.
 pub const CLUSTER_EXISTS: HeaderName = HeaderName::from_static("x-kvorum-cluster-exists");
 

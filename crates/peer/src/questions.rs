@@ -122,6 +122,9 @@ async fn evidence_at(dialer: &Dialer, url: &str, deadline: Duration) -> Answer {
         // The kernel accepts connections even while the process that owns the port is too busy to answer.
         Err(Unanswered::Timeout) => Answer::Starting,
         Err(Unanswered::Unreachable(_)) => Answer::Silent,
+        Err(Unanswered::Rejected(reason)) if dialer.is_told_of_empty_disk(&url).await => {
+            Answer::EmptyButRejected(reason)
+        }
         Err(Unanswered::Rejected(reason) | Unanswered::Unclear(reason)) => Answer::Rejected(reason),
     }
 }

@@ -38,12 +38,16 @@ const STREAM_PREFIX: &str = "/raft/stream/";
 const BOLT_PATH: &str = DatabaseFormat::Bolt.path();
 const RECORDS_PATH: &str = DatabaseFormat::Records.path();
 
+pub(crate) const NO_PEERS: &str = "this member has no peers; add the sender with `kvorumctl member add` first";
+
 /// Why a raft message is refused. Each reason has a text for the response, which is etcd's text where etcd has one.
 pub(crate) enum DeliveryError {
     RemovedSender(Option<Fork>),
     OtherMember,
     /// The message is a `MsgSnap` without its database. A snapshot must be posted to `/raft/snapshot`.
     NoDatabase,
+    /// This member is the only one of its cluster.
+    NoPeers,
 }
 
 impl DeliveryError {
@@ -52,6 +56,7 @@ impl DeliveryError {
             Self::RemovedSender(_) => "cannot process message from removed member",
             Self::OtherMember => "cannot process message to mismatch member",
             Self::NoDatabase => "cannot process snapshot without its database",
+            Self::NoPeers => NO_PEERS,
         }
     }
 
@@ -60,7 +65,7 @@ impl DeliveryError {
     fn reply(&self) -> Reply {
         let (status, fork) = match self {
             Self::RemovedSender(fork) => (StatusCode::FORBIDDEN, *fork),
-            Self::OtherMember | Self::NoDatabase => (StatusCode::PRECONDITION_FAILED, None),
+            Self::OtherMember | Self::NoDatabase | Self::NoPeers => (StatusCode::PRECONDITION_FAILED, None),
         };
         let mut reply = answer(status, "application/json", format!(r#"{{"message":"{}"}}"#, self.text()));
         identity::add_fork(reply.headers_mut(), fork);
@@ -104,6 +109,24 @@ impl SharedTransport {
             return Err(DeliveryError::OtherMember);
         }
         Ok(())
+    }
+
+    /// Checks that the member accepts a message that was posted to its peer port.
+    fn check_posted(&self, message: &Message) -> Result<(), DeliveryError> {
+        if self.events.admits_posted(message) {
+            return Ok(());
+        }
+        // One key for all senders, who choose their own ids.
+        self.refusals.report("no peers", |repeated| {
+            tracing::warn!(
+                for_why = false,
+                remote_peer_id_from = to_hex(message.from()).as_str(),
+                message_type = message.r#type().as_str_name(),
+                repeated,
+                "rejected Raft message, because this member has no peers"
+            );
+        });
+        Err(DeliveryError::NoPeers)
     }
 
     /// Checks a message that arrived without a database: applies [`Self::check`], and also refuses a `MsgSnap`.
@@ -164,7 +187,7 @@ pub(crate) async fn accept(
 async fn serve(shared: Arc<SharedTransport>, tls: Option<Arc<IncomingTls>>, stream: TcpStream) {
     let head_time = shared.config.head_time;
     let address = stream.peer_addr().ok().map(|address| address.ip());
-    let Some(stream) = timed::accepted(stream, tls.as_deref(), shared.config.write_timeout).await else { return };
+    let Some(stream) = timed::accepted(stream, tls.as_deref(), None, shared.config.write_timeout).await else { return };
 
     let service = service_fn(|request: Request<Incoming>| {
         if ["/v2", "/v3"].iter().any(|api| request.uri().path().starts_with(api)) {
@@ -253,7 +276,7 @@ async fn receive_body(shared: &Arc<SharedTransport>, dialect: Dialect, body: &mu
         }
     }
 
-    match shared.admit(&message) {
+    match shared.admit(&message).and_then(|()| shared.check_posted(&message)) {
         Ok(()) => {
             origin::label(&mut message, dialect, Arrival::Post);
             shared.events.receive(vec![message], Arrival::Post);
@@ -316,7 +339,7 @@ async fn receive_database(
 
     // Check the message before receiving the database, so that a snapshot that will be refused cannot fill the disk.
     // etcd checks only afterwards.
-    shared.check(&message).map_err(|refusal| Box::new(refusal.reply()))?;
+    shared.check(&message).and_then(|()| shared.check_posted(&message)).map_err(|refusal| Box::new(refusal.reply()))?;
     if shared.events.is_importing() {
         return Err(Box::new(failure(StatusCode::SERVICE_UNAVAILABLE, "another database snapshot is being applied")));
     }
@@ -452,7 +475,9 @@ fn accept_stream(shared: &Arc<SharedTransport>, address: Option<IpAddr>, headers
     let Some(peer) = shared.peer(from) else {
         // Either the sender belongs to another cluster with the same id, or it is not in this member's member list yet.
         add_remote(shared, headers, Some(remote.as_str()));
-        shared.events.unknown_caller(from);
+        if !shared.events.has_no_peers() {
+            shared.events.unknown_caller(from);
+        }
         shared.refusals.report(&format!("unknown {remote}"), |repeated| {
             tracing::warn!(
                 for_why = false,
@@ -500,7 +525,8 @@ fn accept_stream(shared: &Arc<SharedTransport>, address: Option<IpAddr>, headers
 fn add_remote(shared: &Arc<SharedTransport>, headers: &HeaderMap, from: Option<&str>) {
     let Some(from) = from.and_then(identity::parse_id).map(MemberId) else { return };
     let Some(urls) = identity::text(headers, &PEER_URLS) else { return };
-    if urls.is_empty() {
+    // A remote can end this member, by answering that it was removed.
+    if urls.is_empty() || shared.events.has_no_peers() {
         return;
     }
     let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();

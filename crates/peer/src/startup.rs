@@ -32,7 +32,7 @@ use tokio::net::TcpStream;
 use super::answers::{STANDING, members_reply, standing_reply};
 use super::callers::Callers;
 use super::http_client::collect;
-use super::identity::{self, CLUSTER_EXISTS, CLUSTER_ID, EMPTY_DISK, RAFT_TO};
+use super::identity::{self, CLUSTER_EXISTS, CLUSTER_ID, EMPTY_DISK, EMPTY_DISK_PROTOCOL, RAFT_TO};
 use super::reply::{Reply, failure};
 use super::timed;
 
@@ -108,7 +108,9 @@ impl StartupPort {
     }
 
     async fn answer(&self, stream: TcpStream, tls: Option<&IncomingTls>) {
-        let Some(stream) = timed::accepted(stream, tls, CONNECTION_TIME_MAX).await else {
+        let is_empty = *self.disk.lock() == StartupDisk::Empty { knows_cluster: false };
+        let protocol = is_empty.then_some(EMPTY_DISK_PROTOCOL);
+        let Some(stream) = timed::accepted(stream, tls, protocol, CONNECTION_TIME_MAX).await else {
             if let Some(reason) = tls.and_then(IncomingTls::take_certificate_failure) {
                 self.callers.record_rejection(reason);
             }

@@ -18,12 +18,17 @@ use kvorum_net::tls::IncomingTls;
 pub type PeerStream = Timed<Stream>;
 
 /// Sets the socket options of an accepted connection, and performs the TLS handshake if `tls` is given. Returns `None`
-/// if either step fails; a refused handshake is logged.
-pub async fn accepted(socket: TcpStream, tls: Option<&IncomingTls>, write_timeout: Duration) -> Option<PeerStream> {
+/// if either step fails; a refused handshake is logged. `protocol` is chosen if the caller offers it.
+pub async fn accepted(
+    socket: TcpStream,
+    tls: Option<&IncomingTls>,
+    protocol: Option<&[u8]>,
+    write_timeout: Duration,
+) -> Option<PeerStream> {
     set_peer_options(&socket, write_timeout).ok()?;
     let stream = match tls {
         None => Stream::Plain(socket),
-        Some(tls) => tls.accept(socket).await?.stream,
+        Some(tls) => tls.accept_preferring(socket, protocol).await?.stream,
     };
     Some(Timed::new(stream, write_timeout))
 }

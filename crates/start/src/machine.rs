@@ -217,6 +217,7 @@ impl Start {
     }
 
     fn decide(&mut self, now: MemberTime) -> Action {
+        self.ignore_leftover_force_flag();
         if let Some(request) = self.notes.recover_request.filter(|_| !self.settings.flags.is_forced) {
             return self.consider_recovering(now, request);
         }

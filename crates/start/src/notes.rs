@@ -1,4 +1,4 @@
-//! The notes that a member leaves in marker files: about a repair, about lost data, and about its cluster.
+//! The notes that a member leaves in marker files: about a repair, about lost data, and about its flags.
 
 use kvorum_cluster::repair::RepairNote;
 use kvorum_cluster::rollback::RollbackNote;
@@ -73,6 +73,13 @@ pub fn save_resumption(files: &MemberFiles, resumption: &Resumption) -> Result<(
 /// Removes the notes of lost data, for a member that forces a new cluster.
 pub fn forget_loss(files: &MemberFiles) -> Result<(), DiskError> {
     files.remove(Marker::DataLoss).and_then(|()| files.remove(Marker::Rollback))
+}
+
+/// Records whether the member runs with `--force-new-cluster`, so that its next start can tell a leftover flag from a
+/// new order. A member that obeys the flag calls this once its new cluster is durable, and any other before it opens
+/// its log.
+pub fn record_force_flag(files: &MemberFiles, is_given: bool) -> Result<(), DiskError> {
+    if is_given { files.write(Marker::ForceUsed, &[]) } else { files.remove(Marker::ForceUsed) }
 }
 
 pub(crate) fn read_json<T: DeserializeOwned>(files: &MemberFiles, marker: Marker) -> Result<Stored<T>, DiskError> {

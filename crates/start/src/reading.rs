@@ -80,8 +80,10 @@ pub enum Rebuild {
 pub struct Notes {
     pub repair: Option<RepairNote>,
     pub recover_request: Option<RecoverRequest>,
-    /// The file `cluster-exists`, which counts only with `--auto-repair`.
+    /// The file `cluster-exists`.
     pub has_met_cluster: bool,
+    /// The file `force-used`: the member's last run had `--force-new-cluster`.
+    pub has_used_force_flag: bool,
     /// The names in the folders of the member and of its log. They change when a volume is mounted there.
     pub file_names: BTreeSet<String>,
     pub room: Room,
@@ -151,7 +153,8 @@ pub fn read(
     unix_seconds: u64,
 ) -> Result<Reading, DiskError> {
     let repair = notes::repair(files)?;
-    let has_met_cluster = settings.flags.repairs_itself && files.has(Marker::ClusterExists)?;
+    let has_met_cluster = files.has(Marker::ClusterExists)?;
+    let has_used_force_flag = files.has(Marker::ForceUsed)?;
     let names_in = |folder| files.file_system.list(folder).unwrap_or_default();
     let file_names = names_in(&files.places.member).into_iter().chain(names_in(&files.places.wal)).collect();
 
@@ -169,7 +172,8 @@ pub fn read(
         None
     };
     let recover_request = RecoverRequest::read(files);
-    let notes = Notes { repair, recover_request, has_met_cluster, file_names, room: database.room(), unix_seconds };
+    let room = database.room();
+    let notes = Notes { repair, recover_request, has_met_cluster, has_used_force_flag, file_names, room, unix_seconds };
     Ok(Reading { notes, contents, log_owner })
 }
 

@@ -12,6 +12,8 @@ pub struct Settings {
     pub state: ClusterState,
     /// `--wait-for-founders`.
     pub waits_for_founders: bool,
+    /// See [`kvorum_cluster::verdict::Founding::awaits_admission`].
+    pub awaits_admission: bool,
     /// The peer URLs of the other members in `--initial-cluster`.
     pub configured_urls: Vec<String>,
     /// The URLs at which clients will reach this member.

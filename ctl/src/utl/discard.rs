@@ -16,11 +16,11 @@ const WAL_DIRECTORY: Flag = Flag::text("wal-dir", "its log directory, if it was 
 
 const BEFORE_REPAIR: &str = "before-repair";
 const UNCONFIRMED: &str = "unconfirmed";
-const MARKERS: [Marker; 3] = [Marker::Archived, Marker::ClusterExists, Marker::Repair];
+const MARKERS: [Marker; 4] = [Marker::Archived, Marker::ClusterExists, Marker::ForceUsed, Marker::Repair];
 
 pub(super) const COMMAND: Command = Command {
     name: "discard",
-    operands: "<before-repair|archived|cluster-exists|repair|unconfirmed>",
+    operands: "<before-repair|archived|cluster-exists|force-used|repair|unconfirmed>",
     about: "Delete what a repair has left, or a marker file, where there is no `rm`",
     long: "Delete files from a data directory when the member's log or `kvorumctl why` tells you to. before-repair\n\
            means all directories before-repair-TIME, with the old data that repairs and recoveries have kept. The\n\

@@ -157,11 +157,11 @@ pub fn snapshots(
     })
 }
 
-pub fn peer_config(config: &Config, own: &CoreConfig, dialer: &Dialer, connections_max: usize) -> PeerConfig {
+pub fn peer_config(config: &Config, core: &Core, dialer: &Dialer, connections_max: usize) -> PeerConfig {
     PeerConfig {
-        member_id: own.member_id,
-        cluster_id: own.cluster_id,
-        urls: config.listen.initial_advertise_peer_urls.clone(),
+        member_id: core.config.member_id,
+        cluster_id: core.config.cluster_id,
+        urls: announced_peer_urls(config, core),
         data_dir: config.files.data_dir.clone(),
         dial_timeout: Duration::from_secs(1) + config.cluster.election_timeout,
         read_timeout: config.cluster.raft_read_timeout,
@@ -171,6 +171,19 @@ pub fn peer_config(config: &Config, own: &CoreConfig, dialer: &Dialer, connectio
         head_time: config.requests.connection_limits.peer_head_time,
         write_bytes_max: config.store.memory_plan().log_window_max(),
     }
+}
+
+/// The URLs at which a member that does not know this one can ask it for its member list. A restart needs no
+/// `--initial-advertise-peer-urls`, so the stored URLs are added if the flags have none of them.
+fn announced_peer_urls(config: &Config, core: &Core) -> Vec<Url> {
+    let mut urls = config.listen.initial_advertise_peer_urls.clone();
+    let membership = core.reader.members();
+    let stored = membership.members.get(&core.config.member_id).into_iter().flat_map(|own| &own.peer_urls);
+    let stored: Vec<Url> = stored.filter_map(|url| Url::parse(url).ok()).collect();
+    if !stored.iter().any(|url| urls.contains(url)) {
+        urls.extend(stored);
+    }
+    urls
 }
 
 pub fn start_transport(

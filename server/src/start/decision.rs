@@ -13,7 +13,7 @@ use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::bootstrap::{self, BootstrapPlan};
 use kvorum_cluster::repair::{RepairNote, Stage};
 use kvorum_config::Config;
-use kvorum_disk::directory::aside;
+use kvorum_disk::directory::{MemberPaths, aside};
 use kvorum_disk::{MemberFiles, RealFileSystem, create_durable_directories};
 use kvorum_member::integrity::repair::unix_seconds;
 use kvorum_member::recovery::misplaced_data::Inquiry;
@@ -54,6 +54,7 @@ pub fn settings_of(config: &Config) -> Settings {
         flags: config.verdict_flags(),
         state: config.cluster.initial_cluster_state,
         waits_for_founders: config.cluster.wait_for_founders,
+        awaits_admission: config.cluster.awaits_admission,
         configured_urls: last_error::configured_others(config).iter().map(ToString::to_string).collect(),
         client_urls: Vec::new(),
         learners_max: usize::try_from(config.cluster.max_learners).unwrap_or(0),
@@ -219,7 +220,7 @@ impl<'a> Host<'a> {
             self.lock = Some(create_and_lock(data_dir)?);
         }
         change.make(&self.files).map_err(StartError::of)?;
-        log_change(change, start.loss().unwrap_or_default(), data_dir);
+        log_change(change, start.loss().unwrap_or_default(), &self.files.places);
         Ok(Event::Done)
     }
 
@@ -229,12 +230,12 @@ impl<'a> Host<'a> {
 }
 
 /// `loss` says what is wrong with the member's data.
-fn log_change(change: &Change, loss: &str, data_dir: &Path) {
+fn log_change(change: &Change, loss: &str, places: &MemberPaths) {
     match change {
         Change::MoveDatabase(note) => tracing::warn!(
             for_why = false,
             error_without_repair = loss,
-            path = %aside::folder(data_dir, note.began_unix_seconds).display(),
+            path = %aside::folder(aside::parent(places), note.began_unix_seconds).display(),
             "repairing this member: moved its damaged database aside, and rebuilding it from the log"
         ),
         Change::SaveRepair(RepairNote { pending: Some(replacement), .. }) if replacement.stage == Stage::Removing => {

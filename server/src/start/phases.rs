@@ -222,7 +222,7 @@ impl<'a> Recovered<'a> {
 
         core.set_peers(Arc::clone(&bridge) as Arc<dyn Peers>);
         run_until_applied(core, &opened.backend);
-        let peer_config = assembly::peer_config(config, &core.config, dialer, checked.shares.peers);
+        let peer_config = assembly::peer_config(config, core, dialer, checked.shares.peers);
         let peer_ports = std::mem::take(peer_ports);
         bridge.connect(|| assembly::start_transport(peer_config, &bridge, peer_ports), &opened.initial_peers)?;
 

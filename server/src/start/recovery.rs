@@ -76,6 +76,11 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<(
     let lock = lock.map_or_else(|| create_and_lock(&config.files.data_dir), Ok)?;
     prepare_folders(&files, config, is_restart, settings.flags.is_forced)
         .map_err(|error| StartError::new("data directory", error))?;
+    let record_force_flag =
+        || notes::record_force_flag(&files, config.cluster.force_new_cluster).map_err(StartError::of);
+    if !is_forced {
+        record_force_flag()?;
+    }
     if !is_restart || matches!(stored, StoredData::OfEtcd(_)) {
         // The log is new, or etcd has run on it.
         files.remove(Marker::Replay).map_err(StartError::of)?;
@@ -175,6 +180,11 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<(
         recent_writes_bytes_max: (write_stage / 4).min(kvorum_replica::limits::RECENT_WRITES_BYTES_MAX),
         ..ReplicaConfig::new(config.cluster.election_timeout)
     };
+
+    // Until here, a failed start leaves the flag to the next one.
+    if is_forced {
+        record_force_flag()?;
+    }
 
     // Record the format of the data directory. Then write the file `log-id`, which ties the log to this directory, so
     // that a later start refuses another log, or an older copy of this log.

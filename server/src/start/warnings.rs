@@ -27,8 +27,8 @@ pub fn of(config: &Config, judged: &JudgedLog) -> Vec<Warning> {
     let JudgedLog { data, membership, setback, .. } = judged;
     let mut warnings = Vec::from_iter(setback.map(|(applied, snapshot)| Warning::OlderDatabase { applied, snapshot }));
     warnings.extend(data.removed.contains(&data.member_id).then_some(Warning::Removed));
-    // With discovery, `--initial-cluster` is empty, and there is nothing to compare.
-    if !config.cluster.initial_cluster.is_empty() {
+    // There is nothing to compare if `--initial-cluster` is left out, or is empty because of discovery.
+    if config.cluster.is_initial_cluster_given && !config.cluster.initial_cluster.is_empty() {
         warnings.extend(flags::compare(&config.initial_cluster(), data.member_id, membership).err().map(Warning::from));
     }
     warnings

@@ -189,6 +189,8 @@ impl Cluster {
         for Member { config, .. } in &mut members {
             config.listen.initial_advertise_peer_urls.clone_from(&config.listen.listen_peer_urls);
             config.cluster.initial_cluster = all.join(",");
+            // One thread starts the members, one after the other.
+            config.cluster.wait_for_founders = false;
         }
         Cluster { members }
     }

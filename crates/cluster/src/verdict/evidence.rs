@@ -80,10 +80,7 @@ impl Evidence {
             return is_peer || has_own_id;
         }
         let is_own = |member: &Member| self.flags.has_url_of(member) && (is_peer || member.name == self.flags.name);
-        // Without `--auto-repair`, a founder may be meant to replace a cluster that has another id.
-        let may_enter = self.flags.repairs_itself || founding.is_none();
-        (has_own_id || (may_enter && cluster.members.iter().any(is_own)))
-            && (cluster.may_have_served() || cluster.is_restored())
+        (has_own_id || cluster.members.iter().any(is_own)) && (cluster.may_have_served() || cluster.is_restored())
     }
 
     /// Records a survey that began after all other answers had arrived. It counts until the next answer is recorded.
@@ -107,6 +104,7 @@ impl Evidence {
             move |caller: &&Caller| is_founder || alone.is_some_and(|data| !data.removed.contains(&caller.member_id));
         let callers =
             self.peer_port.strangers.iter().filter(is_of_interest).flat_map(|caller| caller.peer_urls.split(','));
+        let callers = callers.filter(|url| !url.is_empty());
 
         let learners = alone.into_iter().flat_map(|data| data.members.values()).filter(|member| member.is_learner);
         callers.chain(learners.flat_map(|learner| &learner.peer_urls).map(String::as_str))
@@ -118,15 +116,10 @@ impl Evidence {
         voters.filter(|voter| !self.flags.has_url_of(voter)).flat_map(|voter| &voter.peer_urls)
     }
 
-    /// The members that have connected with this cluster's id, but that this member's data list neither as members nor
-    /// as removed. Empty unless this member is the only voter.
-    pub fn unknown_members(&self) -> impl Iterator<Item = &Caller> {
-        self.peer_port.strangers.iter().filter(|caller| {
-            let Disk::Data(data) = &self.disk else { return false };
-            let id = &caller.member_id;
-            let is_known = data.members.contains_key(id) || data.removed.contains(id);
-            data.is_only_voter() && caller.cluster_id == data.cluster_id && !is_known
-        })
+    /// Whether a member of the caller's cluster answers at a peer URL that the caller has announced.
+    pub(super) fn confirms(&self, caller: &Caller) -> bool {
+        let mut lists = caller.peer_urls.split(',').filter_map(|url| self.answers.get(url)?.list());
+        lists.any(|list| list.cluster_id == caller.cluster_id)
     }
 
     /// Whether any peer belongs to a cluster that has had a leader.
@@ -206,6 +199,8 @@ pub struct Founding {
     pub others: Vec<Member>,
     /// `--wait-for-founders`.
     pub waits_for_all: bool,
+    /// If the cluster exists, the member waits until it was added or replaced there, and then joins.
+    pub awaits_admission: bool,
 }
 
 impl Founding {
@@ -279,6 +274,9 @@ pub enum Answer {
     Starting,
     /// A member that is starting with an empty disk.
     Empty,
+    /// The request failed for this reason, but the TLS handshake has shown a member that is starting with an empty
+    /// disk.
+    EmptyButRejected(String),
     /// A member that is starting with an empty disk, and has learned that its cluster exists.
     Joining,
     /// A member that is repairing itself. Its cluster exists, and its files may still hold data.
@@ -292,7 +290,7 @@ impl Answer {
     }
 
     pub fn is_empty_disk(&self) -> bool {
-        matches!(self, Self::Empty | Self::Joining)
+        matches!(self, Self::Empty | Self::EmptyButRejected(_) | Self::Joining)
     }
 
     /// Whether the peer has sent a member list, or said that its disk is empty.
@@ -308,7 +306,8 @@ pub fn rejection_of<'a>(member: &Member, answers: &'a BTreeMap<String, Answer>) 
         match answer {
             Answer::Rejected(text) => reason = Some(text.as_str()),
             Answer::Silent | Answer::Starting => {}
-            Answer::Empty | Answer::Joining | Answer::Repairing | Answer::Cluster(_) => return None,
+            Answer::Empty | Answer::EmptyButRejected(_) | Answer::Joining => return None,
+            Answer::Repairing | Answer::Cluster(_) => return None,
         }
     }
     reason
@@ -359,9 +358,6 @@ pub struct Running {
     /// The random number that the first leader after the bootstrap or restore drew; see
     /// [`PeerMembers::first_election`].
     pub first_election: Option<u64>,
-    /// The member has applied everything that was committed when unknown members connected to its peer port, so none of
-    /// them can be a member that was added just now.
-    pub knows_all_members: bool,
     /// The other members at whose addresses another cluster answers, with the id of that cluster.
     pub taken_addresses: BTreeMap<MemberId, u64>,
     /// A raft message that contradicts this member's log, and its sender.

@@ -44,20 +44,21 @@ impl Subject<'_> {
             Pending::Callers => "listening for members that expect a peer at this address".to_owned(),
             Pending::Founders(awaited) => format!(
                 "data directory {} is empty, and before this member starts with it, it waits for an answer from {}, \
-                 which may have the cluster's data. If this is a first start, start all members of --initial-cluster",
+                 which may have the cluster's data. Start all members of --initial-cluster{}",
                 self.data_dir,
-                awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+                awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+                self.way_past_founders()
             ),
             Pending::Witnesses(awaited) => format!(
                 "data directory {} is empty, and before this member starts with it, it waits for {} to answer and \
-                 catch up with a leader, in case this member has lost writes with its disk. If you are sure that it \
-                 has never run, start it once without --auto-repair",
+                 catch up with a leader, in case this member has lost writes with its disk. Start these members. If \
+                 they are lost for good, run `kvorumutl recover` at a member that has data, and restart this one",
                 self.data_dir,
                 awaited.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
             ),
             Pending::Rejection(reason) => format!(
                 "data directory {} is empty, and this member founds no cluster while it cannot ask a running peer, \
-                 which may have the cluster's data. Correct the peer certificates, or stop that peer: {reason}",
+                 which may have the cluster's data. Correct the peer certificates: {reason}",
                 self.data_dir
             ),
             Pending::Publication(publication) => format!(
@@ -76,6 +77,16 @@ impl Subject<'_> {
                 format!("data directory {} is empty, and no member of the cluster answers{way_out}", self.data_dir)
             }
             Pending::Majority => self.no_majority(),
+        }
+    }
+
+    /// `--wait-for-founders=false` neither helps nor is harmless once the cluster is known to exist.
+    fn way_past_founders(&self) -> &'static str {
+        match &self.evidence.flags.intent {
+            Intent::Found(founding) if founding.waits_for_all && !self.evidence.has_met_cluster => {
+                ". Only if this cluster has never run, a majority of them may begin with --wait-for-founders=false"
+            }
+            _ => "",
         }
     }
 

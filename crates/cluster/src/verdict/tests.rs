@@ -59,7 +59,7 @@ fn evidence(disk: Disk, intent: Intent, answers: &[Answer]) -> Evidence {
 
 fn founding(founders: u64, waits_for_all: bool, answers: &[Answer]) -> Evidence {
     let others = (2..=founders).map(founder).collect();
-    let founding = Founding { cluster_id: OWN, member_id: MemberId(1), others, waits_for_all };
+    let founding = Founding { cluster_id: OWN, member_id: MemberId(1), others, waits_for_all, awaits_admission: false };
     evidence(Disk::Empty, Intent::Found(founding), answers)
 }
 
@@ -80,9 +80,8 @@ fn lost(cluster_id: u64, member: Member) -> Verdict {
     Verdict::Replace(Loss::Everything { member, cluster_id })
 }
 
-/// The verdict with `--auto-repair`, after the members with these numbers have completed a linearizable read.
+/// The verdict after the members with these numbers have completed a linearizable read.
 fn after_reads(mut evidence: Evidence, current: &[u64]) -> Verdict {
-    evidence.flags.repairs_itself = true;
     let witnesses = evidence.clusters().map(|(at, cluster)| {
         let is_current = current.iter().any(|number| url(*number) == at);
         (at.to_owned(), Witness { cluster: cluster.clone(), is_current, standing: None })
@@ -114,7 +113,7 @@ fn a_founder_that_has_run_is_replaced_whichever_ids_its_cluster_has_now() {
 #[test]
 fn a_cluster_that_has_another_member_at_this_address_is_no_former_cluster() {
     let other = Member { id: MemberId(7), name: "other".to_owned(), ..started(1) };
-    assert_eq!(decide(&founding(3, false, &[list(OTHER, &[other, started(2)])])), Verdict::Found);
+    assert_eq!(decide(&founding(3, false, &[list(OTHER, &[other, started(2)]), Answer::Empty])), Verdict::Found);
 }
 
 #[test]
@@ -127,7 +126,7 @@ fn a_peer_that_waits_for_the_data_of_its_cluster_shows_that_a_silent_founder_may
 #[test]
 fn a_peer_that_lags_behind_does_not_hide_that_a_member_has_run() {
     let answers = [list(OWN, &[founder(1), started(2)]), list(OWN, &[started(1), started(2)])];
-    assert_eq!(decide(&founding(3, false, &answers[..1])), Verdict::Found);
+    assert!(matches!(decide(&founding(3, false, &answers[..1])), Verdict::Join { .. }));
     assert_eq!(decide(&founding(3, false, &answers)), lost(OWN, started(1)));
 
     let joining = |answers| evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), answers);
@@ -139,26 +138,20 @@ fn a_peer_that_lags_behind_does_not_hide_that_a_member_has_run() {
 
 /// The silent voter and this member may have acknowledged writes while the voter that answers was down.
 #[test]
-fn with_auto_repair_a_member_does_not_believe_a_minority_that_it_has_never_run() {
+fn a_member_does_not_believe_a_minority_that_it_has_never_run() {
     let stale = list(OWN, &[founder(1), started(2), started(3)]);
     let joining = |answers: &[Answer]| evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), answers);
     for start in [joining as fn(&[Answer]) -> Evidence, |answers| founding(3, false, answers)] {
-        let decided = |repairs_itself, third| {
-            let mut evidence = start(&[stale.clone(), third]);
-            evidence.flags.repairs_itself = repairs_itself;
-            decide(&evidence)
-        };
-        assert_eq!(decided(true, Answer::Silent), Verdict::Wait(Pending::Witnesses(vec![started(3)])));
-        assert_eq!(decided(true, list(OWN, &[started(1)])), lost(OWN, started(1)));
-        assert!(matches!(decided(true, Answer::Empty), Verdict::Wait(_)), "two empty voters could elect a leader");
-        assert!(matches!(decided(false, Answer::Silent), Verdict::Found | Verdict::Join { .. }));
+        let decided = |third| decide(&start(&[stale.clone(), third]));
+        assert_eq!(decided(Answer::Silent), Verdict::Wait(Pending::Witnesses(vec![started(3)])));
+        assert_eq!(decided(list(OWN, &[started(1)])), lost(OWN, started(1)));
+        assert!(matches!(decided(Answer::Empty), Verdict::Wait(_)), "two empty voters could elect a leader");
     }
 }
 
 #[test]
-fn with_auto_repair_a_member_also_waits_for_a_restored_voter_and_one_that_its_flags_lack() {
-    let awaited = |mut evidence: Evidence| {
-        evidence.flags.repairs_itself = true;
+fn a_member_also_waits_for_a_restored_voter_and_one_that_its_flags_lack() {
+    let awaited = |evidence: Evidence| {
         let Verdict::Wait(Pending::Witnesses(awaited)) = decide(&evidence) else { panic!("{:?}", decide(&evidence)) };
         awaited
     };
@@ -172,12 +165,8 @@ fn with_auto_repair_a_member_also_waits_for_a_restored_voter_and_one_that_its_fl
 }
 
 #[test]
-fn with_auto_repair_no_outdated_list_and_no_early_start_avoids_that_wait() {
-    let decided = |founders, answers: &[Answer]| {
-        let mut evidence = founding(founders, false, answers);
-        evidence.flags.repairs_itself = true;
-        decide(&evidence)
-    };
+fn no_outdated_list_and_no_early_start_avoids_that_wait() {
+    let decided = |founders, answers: &[Answer]| decide(&founding(founders, true, answers));
     let old = [founder(1), started(2), started(3)];
     let grown = [&old[..], &[started(4), started(5)]].concat();
     let waits = Verdict::Wait(Pending::Witnesses(vec![started(4), started(5)]));
@@ -186,12 +175,12 @@ fn with_auto_repair_no_outdated_list_and_no_early_start_avoids_that_wait() {
     let silent = Answer::Silent;
     let waits = Verdict::Wait(Pending::Founders(vec![founder(2), founder(3)]));
     assert_eq!(decided(3, &[silent.clone(), silent.clone()]), waits);
-    assert_eq!(decided(3, &[silent, Answer::Empty]), Verdict::Found);
+    assert_eq!(decided(3, &[silent, Answer::Empty]), Verdict::Wait(Pending::Founders(vec![founder(2)])));
     assert_eq!(decided(1, &[]), Verdict::Found);
 }
 
 #[test]
-fn with_auto_repair_a_learner_needs_a_current_list_because_it_may_have_been_promoted() {
+fn a_learner_needs_a_current_list_because_it_may_have_been_promoted() {
     let members = [Member { is_learner: true, ..founder(1) }, started(2), started(3)];
     let joining = || evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), &[Answer::Silent, list(OWN, &members)]);
     assert_eq!(after_reads(joining(), &[]), Verdict::Wait(Pending::Witnesses(vec![started(2)])));
@@ -199,7 +188,7 @@ fn with_auto_repair_a_learner_needs_a_current_list_because_it_may_have_been_prom
 }
 
 #[test]
-fn with_auto_repair_a_voter_waits_until_a_majority_has_all_writes_without_it() {
+fn a_voter_waits_until_a_majority_has_all_writes_without_it() {
     let decided = |voters: u64, current: &[u64]| {
         let members: Vec<Member> = (2..=voters).map(started).chain([founder(1)]).collect();
         after_reads(founding(voters, false, &vec![list(OWN, &members); members.len() - 1]), current)
@@ -214,7 +203,7 @@ fn with_auto_repair_a_voter_waits_until_a_majority_has_all_writes_without_it() {
 }
 
 #[test]
-fn with_auto_repair_a_voter_joins_once_its_own_publication_is_committed() {
+fn a_voter_joins_once_its_own_publication_is_committed() {
     let marked = |number| Member { client_urls: vec![StartMark(number).add_to("http://b1:2379")], ..founder(1) };
     let decided = |own, current: &[u64]| {
         let answer = list(OWN, &[own, started(2), started(3)]);
@@ -225,11 +214,10 @@ fn with_auto_repair_a_voter_joins_once_its_own_publication_is_committed() {
 
     // The mark of an interrupted start neither admits the member, nor costs it its id.
     assert!(matches!(decided(marked(6), &[2, 3]), Verdict::Wait(Pending::Publication(_))));
-    assert_eq!(decide(&founding(3, false, &[list(OWN, &[marked(6), started(2), started(3)])])), Verdict::Found);
 }
 
 #[test]
-fn with_auto_repair_a_learner_waits_if_only_another_learner_answers() {
+fn a_learner_waits_if_only_another_learner_answers() {
     let members = [Member { is_learner: true, ..founder(1) }, Member { is_learner: true, ..started(2) }, started(3)];
     let joining = evidence(Disk::Empty, Intent::JoinAs(MemberId(1)), &[list(OWN, &members)]);
     assert_eq!(after_reads(joining, &[2]), Verdict::Wait(Pending::Witnesses(vec![started(3)])));
@@ -243,7 +231,7 @@ fn a_voter_that_needs_other_flags_publishes_nothing() {
 }
 
 #[test]
-fn with_auto_repair_a_member_takes_no_id_that_only_an_outdated_list_has() {
+fn a_member_takes_no_id_that_only_an_outdated_list_has() {
     let successor = Member { id: MemberId(9), ..started(1) };
     let answers = [founder(1), successor.clone()].map(|own| list(OWN, &[own, started(2), started(3)]));
     assert_eq!(after_reads(founding(3, false, &answers), &[3]), lost(OWN, successor));
@@ -266,7 +254,7 @@ fn a_cluster_that_was_seen_is_founded_again_only_when_all_founders_are_empty() {
 }
 
 #[test]
-fn with_auto_repair_the_only_founder_waits_for_a_cluster_that_it_has_seen_but_not_for_another() {
+fn the_only_founder_waits_for_a_cluster_that_it_has_seen_but_not_for_another() {
     let renamed = Member { id: MemberId(7), name: "other".to_owned(), ..started(1) };
     for (answer, expected) in [
         (list(OWN, &[started(1), started(2)]), Verdict::Wait(Pending::Cluster)),
@@ -283,7 +271,7 @@ fn with_auto_repair_the_only_founder_waits_for_a_cluster_that_it_has_seen_but_no
 }
 
 #[test]
-fn with_auto_repair_no_cluster_is_founded_beside_a_peer_that_is_still_getting_the_data() {
+fn no_cluster_is_founded_beside_a_peer_that_is_still_getting_the_data() {
     let decided = |peer| after_reads(founding(3, false, &[Answer::Cluster(peer), Answer::Silent]), &[]);
     let founded = cluster(OWN, &[1, 2, 3].map(founder));
     assert_eq!(decided(founded.clone()), Verdict::Found);
@@ -294,7 +282,7 @@ fn with_auto_repair_no_cluster_is_founded_beside_a_peer_that_is_still_getting_th
 }
 
 #[test]
-fn with_auto_repair_empty_founders_join_the_only_restored_one() {
+fn empty_founders_join_the_only_restored_one() {
     let restored = PeerMembers { history: Some(HistoryName(7)), ..cluster(OWN, &[1, 2, 3].map(founder)) };
     let verdict = after_reads(founding(3, false, &[Answer::Cluster(restored), Answer::Empty]), &[]);
     assert!(matches!(verdict, Verdict::Join { .. }), "{verdict:?}");
@@ -309,13 +297,22 @@ fn a_member_that_has_acknowledged_entries_has_run_although_it_has_published_noth
 #[test]
 fn a_replaced_member_does_not_found_its_cluster_again() {
     let replaced = cluster(OWN, &[started(2), replacement()]);
-    let answers = [Answer::Cluster(replaced.clone()), list(OWN, &[started(1), started(2)])];
+    let answers = [Answer::Cluster(replaced), list(OWN, &[started(1), started(2)])];
     let expected = Objection::ExpectedToJoin { member: replacement(), cluster_id: OWN };
-    assert_eq!(decide(&founding(3, false, &answers)), Verdict::StayOut(expected));
-    assert_eq!(decide(&founding(3, true, &answers)), Verdict::Join { member_id: MemberId(9), cluster: replaced });
+    assert_eq!(after_reads(founding(3, true, &answers), &[2]), Verdict::StayOut(expected));
+
+    let mut admitted = founding(3, true, &answers);
+    let Intent::Found(founding_flags) = &mut admitted.flags.intent else { unreachable!("it is a founder") };
+    founding_flags.awaits_admission = true;
+    let verdict = after_reads(admitted, &[2]);
+    assert!(matches!(&verdict, Verdict::Wait(Pending::Publication(sent)) if sent.own == replacement()), "{verdict:?}");
 
     let added_elsewhere = founding(1, false, &[list(OTHER, &[started(2), replacement()])]);
-    assert!(explained(&added_elsewhere).contains("--initial-cluster-state=existing"));
+    assert!(
+        after_reads(added_elsewhere.clone(), &[2])
+            .explain(&added_elsewhere)
+            .contains("--initial-cluster-state=existing")
+    );
     assert_eq!(decide(&founding(3, false, &[list(OWN, &[started(2), started(3)])])), Verdict::Add);
 }
 
@@ -404,7 +401,8 @@ fn an_archive_with_data_refuses_founders_until_its_timeline_is_abandoned() {
     assert_eq!(beside_archive(1, &[Answer::Empty]), Verdict::StayOut(Objection::Archive(ARCHIVED)));
     assert_eq!(beside_archive(2, &[Answer::Empty]), Verdict::Found);
     // The other founders have filled the archive.
-    assert_eq!(beside_archive(0, &[list(OWN, &[founder(1), started(2), started(3)])]), Verdict::Found);
+    let running_cluster = list(OWN, &[founder(1), started(2), started(3)]);
+    assert!(matches!(beside_archive(0, &[running_cluster]), Verdict::Wait(Pending::Witnesses(_))));
 
     let late = Evidence { archived: Some(ARCHIVED), ..running(data(3), led(), &[]) };
     assert_eq!(decide(&late), Verdict::StayOut(Objection::LateArchive(ARCHIVED)));
@@ -477,30 +475,36 @@ fn a_cluster_of_its_own_stops_when_its_real_cluster_answers() {
 }
 
 #[test]
-fn a_cluster_of_its_own_stops_when_an_unknown_member_calls_whose_list_is_out_of_reach() {
-    let current = || Running { knows_all_members: true, ..led() };
-    let stops = |data, running_member, caller| {
-        let mut evidence = running(data, running_member, &[Answer::Silent]);
-        evidence.peer_port.strangers = vec![caller];
-        decide(&evidence).must_outlast_restart()
+fn a_caller_stops_the_only_voter_only_if_its_member_list_confirms_it() {
+    let called = |cluster_id, own_url: u64, answers: &[Answer]| {
+        let mut evidence = running(data(1), led(), answers);
+        (evidence.flags.peer_urls, evidence.peer_port.strangers) = (vec![url(own_url)], vec![caller(cluster_id, 2)]);
+        decide(&evidence)
     };
-    assert!(stops(data(1), current(), caller(OWN, 2)));
-    assert!(!stops(data(1), led(), caller(OWN, 2)), "the caller may have been added just now");
-    assert!(!stops(data(1), current(), caller(OTHER, 2)));
-    assert!(!stops(Data { removed: [MemberId(2)].into(), ..data(1) }, current(), caller(OWN, 2)));
-    assert!(!stops(data(1), Running { history: Some(HistoryName(77)), ..current() }, caller(OWN, 2)));
-    assert!(!stops(data(3), current(), caller(OWN, 4)));
+    assert_eq!(called(OWN, 1, &[Answer::Silent]), Verdict::Serve);
+    assert!(called(OWN, 1, &[list(OWN, &[started(1), started(2)])]).must_outlast_restart());
+
+    // The flags give the member another address than its data.
+    assert_eq!(called(OTHER, 7, &[]), Verdict::Wait(Pending::Callers));
+    assert_eq!(called(OTHER, 7, &[Answer::Silent]), Verdict::Serve);
+    let objection = Objection::AddressOfOtherCluster(caller(OTHER, 2));
+    assert_eq!(called(OTHER, 7, &[list(OTHER, &[started(2)])]), Verdict::StayOut(objection));
 }
 
 #[test]
-fn a_founder_that_waits_for_all_needs_a_witness_from_every_majority() {
-    let lagging = |members| list(OWN, &Vec::from_iter([founder(1)].into_iter().chain((2..=members).map(started))));
-    let awaits = |awaited: &[u64]| Verdict::Wait(Pending::Founders(awaited.iter().copied().map(founder).collect()));
-    assert_eq!(decide(&founding(3, true, &[lagging(3), Answer::Silent])), awaits(&[3]));
-    assert_eq!(decide(&founding(3, true, &[lagging(3), Answer::Empty])), awaits(&[3]));
-    assert_eq!(decide(&founding(3, true, &[lagging(3), lagging(3)])), Verdict::Found);
-    assert_eq!(decide(&founding(5, true, &[lagging(5), lagging(5)])), awaits(&[4, 5]));
-    assert_eq!(decide(&founding(5, true, &[lagging(5), lagging(5), lagging(5)])), Verdict::Found);
+fn a_rejected_founder_holds_up_the_others_unless_it_has_told_of_its_empty_disk() {
+    let (unknown, empty) = (Answer::Rejected("alert".to_owned()), Answer::EmptyButRejected("alert".to_owned()));
+    let waits = Verdict::Wait(Pending::Rejection("alert".to_owned()));
+    assert_eq!(decide(&founding(3, true, &[Answer::Empty, unknown.clone()])), waits);
+    assert_eq!(decide(&founding(3, false, &[Answer::Empty, unknown])), Verdict::Found);
+    assert_eq!(decide(&founding(3, true, &[Answer::Empty, empty.clone()])), Verdict::Found);
+    assert_eq!(decide(&founding(3, true, &[empty.clone(), empty])), waits, "it is the one that all others reject");
+}
+
+#[test]
+fn only_a_founder_that_knows_of_no_cluster_is_told_how_not_to_wait() {
+    let advises = |answer| explained(&founding(3, true, &[answer, Answer::Silent])).contains("founders=false");
+    assert!(advises(Answer::Empty) && !advises(Answer::Joining));
 }
 
 /// m1 of a cluster without a leader. Another cluster answers at the addresses of the last `taken` members.
@@ -549,7 +553,8 @@ fn members_keep_running_while_their_cluster_is_restored_in_place() {
 fn a_member_at_the_address_of_another_cluster_stops() {
     for members in [1, 3] {
         let expected_there = Member { id: MemberId(8), peer_urls: vec!["http://a3:2380".to_owned()], ..started(1) };
-        let mut elsewhere = running(data(members), led(), &[list(OTHER, &[expected_there, started(7)])]);
+        let mut elsewhere = running(data(members), led(), &[]);
+        elsewhere.record(url(7), list(OTHER, &[expected_there, started(7)]));
         elsewhere.flags.peer_urls = vec!["http://a3:2380".to_owned()];
         elsewhere.peer_port.strangers = vec![caller(OTHER, 7)];
         let text = explained(&elsewhere);
@@ -579,7 +584,10 @@ fn a_member_at_the_address_of_another_cluster_stops() {
 #[test]
 fn a_founder_recognizes_a_member_that_was_added_in_its_place() {
     let answers = [list(OTHER, &[replacement(), started(2)])];
-    assert!(matches!(decide(&founding(3, false, &answers)), Verdict::StayOut(Objection::ExpectedToJoin { .. })));
+    assert!(matches!(
+        after_reads(founding(3, false, &answers), &[2]),
+        Verdict::StayOut(Objection::ExpectedToJoin { .. })
+    ));
 
     // This start has begun to join as that member.
     let marked = Member { client_urls: vec![StartMark::default().add_to("http://b1:2379")], ..replacement() };
@@ -591,7 +599,7 @@ fn a_founder_recognizes_a_member_that_was_added_in_its_place() {
 fn a_founder_joins_a_restored_cluster_that_has_entries_but_has_not_served() {
     let (history, log_holders) = (Some(HistoryName(5)), [MemberId(2)].into());
     let restored = PeerMembers { history, log_holders, ..cluster(OWN, &[1, 2, 3].map(founder)) };
-    assert!(matches!(decide(&founding(3, false, &[Answer::Cluster(restored)])), Verdict::Join { .. }));
+    assert!(matches!(decide(&founding(3, false, &[Answer::Cluster(restored), Answer::Empty])), Verdict::Join { .. }));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use kvorum_api::raftpb;
 use kvorum_store::Member;
 use prost::Message as _;
 
-use super::{Answer, Evidence, Founding, Pending, Verdict, entries};
+use super::{Answer, Evidence, Founding, Pending, Verdict, entries, rejection_of};
 use crate::PeerMembers;
 use crate::reconfiguration::majority;
 use crate::start_mark::StartMark;
@@ -49,13 +49,8 @@ impl Publication {
     }
 }
 
-/// Makes a member with `--auto-repair` wait until no committed entry can depend on an earlier run as `member`. Without
-/// the flag the member starts, as in etcd, because the cluster may have no quorum without it.
+/// Makes a member wait until no committed entry can depend on an earlier run as `member`.
 pub(super) fn wait_for_witnesses(evidence: &Evidence, cluster: &PeerMembers, member: &Member) -> Option<Verdict> {
-    if !evidence.flags.repairs_itself {
-        return None;
-    }
-
     // If any list has this start's mark, a majority has stored the publication without this member.
     let mut lists = entries(evidence, |other, listed| (other.cluster_id, listed.id) == (cluster.cluster_id, member.id));
     if lists.clone().any(|(_, listed)| StartMark::of(listed) == Some(evidence.mark)) {
@@ -104,47 +99,49 @@ fn awaited_without_quorum(evidence: &Evidence, cluster: &PeerMembers, member: &M
     if is_needed && !could_outvote_data { Vec::new() } else { others().cloned().collect() }
 }
 
-/// Makes a member wait for the silent founders, instead of founding the cluster without them:
+/// Makes a founder wait while a peer runs that it cannot ask, and that may have the cluster's data.
 ///
-/// - once this member or a peer has seen that the cluster exists. The silent founders may have its only data;
-/// - with `--auto-repair`, while the others are a minority. They could elect nobody, and the next answer may show that
-///   the cluster exists.
-pub(super) fn wait_for_silent_founders(evidence: &Evidence, founding: &Founding) -> Option<Verdict> {
-    let repairs_itself = evidence.flags.repairs_itself;
-    let silent = silent_among(evidence, &founding.others);
-    if silent.is_empty() {
-        // The only founder can have heard of its cluster only from members that were added later.
-        return (repairs_itself && founding.others.is_empty() && evidence.has_met_cluster)
-            .then_some(Verdict::Wait(Pending::Cluster));
+/// A rejected founder that has told of its empty disk holds up no majority, as in etcd. But it waits itself, because it
+/// could no longer tell that once it had founded the cluster.
+pub(super) fn wait_for_rejecting_peers(evidence: &Evidence, founding: &Founding) -> Option<Verdict> {
+    // A rejected caller may be a mere probe, so it counts only where no founder can be asked.
+    if founding.others.is_empty() {
+        return evidence.peer_port.rejection.clone().map(|reason| Verdict::Wait(Pending::Rejection(reason)));
+    }
+    if !founding.waits_for_all {
+        return None;
     }
 
+    let reason_at = |url: &String| match evidence.answers.get(url) {
+        Some(Answer::EmptyButRejected(reason)) => Some(reason.as_str()),
+        _ => None,
+    };
+    let empty: Vec<&str> =
+        founding.others.iter().filter_map(|other| other.peer_urls.iter().find_map(reason_at)).collect();
     let founders = founding.others.len() + 1;
-    let is_minority = repairs_itself && founders - silent.len() < majority(founders);
-    (is_minority || evidence.has_met_cluster).then_some(Verdict::Wait(Pending::Founders(silent)))
+    let of_empty = empty.first().copied().filter(|_| founders - empty.len() < majority(founders));
+
+    let of_unknown = founding.others.iter().find_map(|other| rejection_of(other, &evidence.answers));
+    of_unknown.or(of_empty).map(|reason| Verdict::Wait(Pending::Rejection(reason.to_owned())))
+}
+
+/// Once this member or a peer has seen that the cluster exists, makes a founder wait for the silent members, even with
+/// `--wait-for-founders=false`. They may have the cluster's only data.
+pub(super) fn wait_for_silent_founders(evidence: &Evidence, founding: &Founding) -> Option<Verdict> {
+    if !evidence.has_met_cluster {
+        return None;
+    }
+    // The only founder can have heard of its cluster only from members that were added later.
+    if founding.others.is_empty() {
+        return Some(Verdict::Wait(Pending::Cluster));
+    }
+
+    let silent = silent_among(evidence, &founding.others);
+    (!silent.is_empty()).then_some(Verdict::Wait(Pending::Founders(silent)))
 }
 
 /// The members that have neither sent a member list nor said that their disk is empty.
 fn silent_among<'m>(evidence: &Evidence, members: impl IntoIterator<Item = &'m Member>) -> Vec<Member> {
     let has_answered = |url: &String| evidence.answers.get(url).is_some_and(Answer::describes_disk);
     members.into_iter().filter(|member| !member.peer_urls.iter().any(has_answered)).cloned().collect()
-}
-
-/// The other members of `--initial-cluster` that vote in `cluster` and have not sent a member list, if they and
-/// `member` together are a majority; otherwise none. Such a majority could have run without the members that have
-/// answered knowing about it.
-pub(super) fn missing_witnesses(
-    evidence: &Evidence,
-    founding: &Founding,
-    cluster: &PeerMembers,
-    member: &Member,
-) -> Vec<Member> {
-    let voters: Vec<&Member> = cluster.voters().collect();
-    let is_missing = |other: &&Member| {
-        let is_voter = voters.iter().any(|voter| voter.peer_urls.iter().any(|url| other.peer_urls.contains(url)));
-        is_voter && !evidence.clusters().any(|(url, _)| other.peer_urls.iter().any(|own| own == url))
-    };
-    let missing: Vec<Member> = founding.others.iter().filter(is_missing).cloned().collect();
-
-    let votes = missing.len() + usize::from(!member.is_learner);
-    if votes >= majority(voters.len()) { missing } else { Vec::new() }
 }

@@ -66,7 +66,7 @@ impl RepairFiles {
 pub fn room_in(places: &MemberPaths) -> Room {
     let database = LmdbBackend::find_live(&places.backend()).ok().flatten();
     Room {
-        free_bytes: available_bytes(nearest_existing(places.data_directory())).ok(),
+        free_bytes: available_bytes(nearest_existing(&places.member)).ok(),
         log_free_bytes: available_bytes(nearest_existing(&places.wal)).ok(),
         database_bytes: database.and_then(|live| live.file.metadata().ok()).map_or(0, |file| file.len()),
         unmovable: aside::find_unmovable(places),
@@ -80,7 +80,7 @@ pub fn unix_seconds() -> u64 {
 /// Once the member has withdrawn, and the others can do without its vote, asks for a restart. Does nothing without
 /// `--auto-repair`.
 pub async fn restart_when_damaged(core: &Core, dialer: &Dialer, files: &RepairFiles) {
-    if !core.config.cluster.auto_repair || core.config.cluster.force_new_cluster {
+    if !core.config.cluster.auto_repair {
         return;
     }
     core.lifecycle.outages.until_begun(|outage| outage == Outage::DamagedDatabase).await;

@@ -57,9 +57,6 @@ async fn take_census(core: &Core, dialer: &Dialer, bridge: &PeerBridge) -> Censu
     let mut census = Census::take(&bridge.standing(), &cluster, &survey, &lists);
     if has_quorum(core).await {
         census.veto = Some(Veto::Quorum);
-    } else if core.config.cluster.force_new_cluster {
-        // A member with this flag never restarts itself.
-        census.veto.get_or_insert(Veto::ForceFlag);
     }
     census
 }

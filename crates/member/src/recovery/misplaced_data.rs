@@ -187,17 +187,17 @@ impl MisplacedDataCheck {
         let dialer = transport.dialer();
         let answers = questions::ask_for_evidence(dialer, evidence.urls_to_ask(), dialer.round_trip_max()).await;
 
-        // Catch up before the comparison: this member's own list must be at least as recent as the answers and the
-        // connections from unknown members, or a member that was just added would look unknown.
-        let has_list = answers.values().any(|answer| matches!(answer, Answer::Cluster(_)));
-        let is_contradicted = has_list || evidence.unknown_members().next().is_some();
-        if !is_contradicted || self.core.linearize().await.is_err() {
-            return evidence;
+        if !answers.values().any(|answer| matches!(answer, Answer::Cluster(_))) {
+            return Evidence { answers, ..evidence };
         }
 
+        // Catch up before the comparison: this member's own list must be at least as recent as the answers, or a member
+        // that was just added would look unknown.
+        if self.core.linearize().await.is_err() {
+            return evidence;
+        }
         let current = self.local_evidence(evidence.peer_port.listened);
-        let running = current.running.map(|running| Running { knows_all_members: true, ..running });
-        Evidence { answers, running, peer_port: evidence.peer_port, ..current }
+        Evidence { answers, peer_port: evidence.peer_port, ..current }
     }
 
     /// The evidence that needs no request to another member. `listened` is how long the peer port has recorded which

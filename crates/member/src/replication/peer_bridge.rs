@@ -15,6 +15,7 @@ use kvorum_api::{EtcdError, Fork, HistoryName, LeaseId, MemberId, RenewalOutcome
 use kvorum_auth::matrix;
 use kvorum_auth::{Credentials, Identity};
 use kvorum_base::repeats::RepeatLimit;
+use kvorum_cluster::lone_member::{self, PostedMessages};
 use kvorum_cluster::rollback;
 use kvorum_cluster::survey::{Report, Resumption, Standing};
 use kvorum_cluster::verdict::{self, Flags};
@@ -67,6 +68,7 @@ pub struct PeerBridge {
     flags: Flags,
     /// Peers that the transport has been given, with their URLs.
     known_peers: Mutex<BTreeMap<MemberId, Vec<String>>>,
+    posted: Mutex<PostedMessages>,
     fetching: AtomicBool,
     log_reader: Mutex<EntryReader>,
     removed: AtomicBool,
@@ -96,6 +98,7 @@ impl PeerBridge {
             wal_directory,
             flags,
             known_peers: Mutex::default(),
+            posted: Mutex::default(),
             fetching: AtomicBool::new(false),
             log_reader: Mutex::default(),
             removed: AtomicBool::new(false),
@@ -483,6 +486,15 @@ impl PeerEvents for PeerBridge {
         // The transport asks this only about a member that has contacted it, so record that a removed member still
         // runs.
         core.inspect(|core| core.records.outlook.others.lock().record_removed_caller(core.now(), member_id)).is_some()
+    }
+
+    fn has_no_peers(&self) -> bool {
+        self.core.upgrade().is_some_and(|core| lone_member::has_no_peers(&core.reader.members(), core.config.member_id))
+    }
+
+    fn admits_posted(&self, message: &raftpb::Message) -> bool {
+        let Some(core) = self.core.upgrade() else { return true };
+        self.posted.lock().admit(&core.reader.members(), core.config.member_id, message)
     }
 
     fn unknown_caller(&self, member_id: MemberId) {

@@ -24,6 +24,7 @@ use super::{HANDSHAKE_TIMEOUT, SetupError};
 pub struct OutgoingTls {
     revocations: Option<Arc<Revocations>>,
     config: Arc<ClientConfig>,
+    options: TlsOptions,
 }
 
 impl OutgoingTls {
@@ -47,7 +48,7 @@ impl OutgoingTls {
             builder.with_client_cert_resolver(Arc::new(OwnCertificate::new(files)?))
         };
         config.resumption = Resumption::disabled();
-        Ok(Self { revocations, config: Arc::new(config) })
+        Ok(Self { revocations, config: Arc::new(config), options })
     }
 
     /// For callers that do their own handshakes. Each of these uses the current or last good files, too.
@@ -70,6 +71,21 @@ impl OutgoingTls {
             revocations.enforce_on(socket, session);
         }
         Ok(Stream::Secured(Box::new(stream.into())))
+    }
+
+    /// Whether the member at `host` chooses the ALPN `protocol`. Nothing else is exchanged.
+    ///
+    /// In TLS 1.3, a member chooses before it sees this side's certificate, so even one that rejects it can answer. Its
+    /// own certificate must be trusted and valid for `host`, but need not have one of the allowed names.
+    pub async fn chooses_protocol(&self, socket: TcpStream, host: &str, protocol: &[u8]) -> io::Result<bool> {
+        let any_name = TlsOptions { allowed_cns: Vec::new(), allowed_hostnames: Vec::new(), ..self.options.clone() };
+        let mut config = Self::new(any_name).map_err(io::Error::other)?.config;
+        Arc::make_mut(&mut config).alpn_protocols = vec![protocol.to_vec()];
+
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let stream =
+            tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, socket)).await??;
+        Ok(stream.get_ref().1.alpn_protocol() == Some(protocol))
     }
 }
 

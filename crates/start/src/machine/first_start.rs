@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kvorum_base::clock::MemberTime;
 use kvorum_cluster::PeerMembers;
-use kvorum_cluster::bootstrap::{BootstrapError, BootstrapPlan, ClusterState};
+use kvorum_cluster::bootstrap::{BootstrapError, BootstrapPlan};
 use kvorum_cluster::repair::Remains;
 use kvorum_cluster::start_mark::StartMark;
 use kvorum_cluster::verdict::{self, Answer, Archived, Disk, Evidence, Founding, Intent, Loss, Pending, Verdict};
@@ -93,14 +93,23 @@ impl FirstStart {
         BootstrapPlan::Join { cluster_id: cluster.cluster_id, member_id, members: cluster.members, remotes }
     }
 
+    /// Whether the member has met its cluster, and must still know that after a restart. A founder that waits for all
+    /// others cannot found the cluster again, so it leaves a wrong `--data-dir` untouched. But one that stays for a
+    /// repair must keep warning the founders that do not wait.
+    fn must_remember_cluster(&self) -> bool {
+        let Evidence { flags, has_met_cluster, .. } = &self.evidence;
+        let Intent::Found(founding) = &flags.intent else { return false };
+        *has_met_cluster && (founding.others.is_empty() || !founding.waits_for_all || flags.repairs_itself)
+    }
+
     /// Whether others can make this verdict go away, so that the member waits instead of exiting.
     fn waits_after(&self, verdict: &Verdict) -> bool {
         let Intent::Found(founding) = &self.evidence.flags.intent else { return false };
         match verdict {
             // A new cluster is replacing an old one, machine by machine. etcd waits then too.
             Verdict::Replace(Loss::Everything { cluster_id, .. }) if *cluster_id != founding.cluster_id => true,
-            // `kvorumctl member start` replaces or adds a member that it has started with `--wait-for-founders`.
-            Verdict::Replace(_) | Verdict::Add => founding.waits_for_all,
+            // `kvorumctl member start` replaces or adds a member that it has started in this way.
+            Verdict::Replace(_) | Verdict::Add => founding.awaits_admission,
             _ => false,
         }
     }
@@ -116,9 +125,7 @@ impl Start {
             return if must_repair { self.replace(now, Remains::Nothing) } else { self.plan() };
         };
 
-        let may_found = self.settings.state == ClusterState::New;
-        let must_note = self.settings.flags.repairs_itself && may_found && !self.notes.has_met_cluster;
-        if must_note && first.evidence.has_met_cluster && !first.is_after_repair {
+        if first.must_remember_cluster() && !self.notes.has_met_cluster {
             return Action::Change(Change::NoteCluster);
         }
 
@@ -227,6 +234,7 @@ pub fn evidence_of_plan(settings: &Settings, plan: &BootstrapPlan) -> Evidence {
                 member_id: *member_id,
                 others: members.iter().filter(|member| member.id != *member_id).cloned().collect(),
                 waits_for_all: settings.waits_for_founders,
+                awaits_admission: settings.awaits_admission,
             });
         }
         BootstrapPlan::Join { cluster_id, member_id, remotes, .. } => {

@@ -1,14 +1,15 @@
 //! Decides whether a member obeys `--force-new-cluster`.
 //!
 //! The flag is meant for one start, after a cluster has lost its quorum. But it is easily left in the settings, and the
-//! next restart would then turn one member of the recovered cluster into a second cluster that takes writes too. So the
-//! member ignores the flag if it runs at its own address, and its cluster can work without being forced:
+//! first member to start after a power failure would then become a second cluster that takes writes too. So the flag
+//! counts only if the member's last run did not have it, whether that run obeyed it or not.
+//!
+//! A new flag may be a mistake too, as when it is given to all members. So the member also ignores it if it runs at its
+//! own address, and its cluster can work without being forced:
 //!
 //! - the other voters expect this member, and have a quorum without it; or
-//! - the flag looks like a leftover, and the voters that answer are a majority together with this member.
-//!
-//! The flag looks like a leftover if the cluster was forced or restored before, or if another voter is starting with it
-//! too. Without such a sign, the member can leave a cluster on purpose, as in etcd.
+//! - the voters that answer are a majority together with this member, and the cluster was forced or restored before, or
+//!   another voter is starting with the flag too. Without such a sign, the member can leave on purpose, as in etcd.
 //!
 //! Voters that run but reject this member's requests reveal none of this. The member waits while they could be part of
 //! a quorum.
@@ -39,6 +40,17 @@ enum Prospect {
 }
 
 impl Start {
+    pub(super) fn ignore_leftover_force_flag(&mut self) {
+        if self.notes.has_used_force_flag && std::mem::take(&mut self.may_force) {
+            tracing::warn!(
+                for_why = false,
+                hint = "remove the flag from the settings. To force a new cluster again, run `kvorumutl discard \
+                        force-used --data-dir DIR`, and restart this member with the flag",
+                "--force-new-cluster is ignored, because it counts for one start, and the last one had it too"
+            );
+        }
+    }
+
     pub(super) fn consider_forcing(&mut self, now: MemberTime) -> Action {
         let data = match &self.contents {
             Contents::Sound(data) => Some(data.clone()),
@@ -64,8 +76,8 @@ impl Start {
             Some(Prospect::Works) => {
                 tracing::warn!(
                     for_why = false,
-                    hint = "remove the flag from the settings. To force a new cluster anyway, stop the other members \
-                            first",
+                    hint = "remove the flag from the settings. To force a new cluster anyway, stop all members, run \
+                            `kvorumutl discard force-used --data-dir DIR`, and start this one with the flag",
                     "--force-new-cluster is ignored, because enough members of this cluster run for a quorum"
                 );
                 self.may_force = false;
@@ -159,8 +171,8 @@ impl Start {
         let has_own_vote = matches!(self.contents, Contents::Sound(_)) && list.voters().any(|voter| voter.id == own_id);
 
         let needed = majority(list.voters().count());
-        let is_leftover = list.is_restored() || starting > 0;
-        if is_leftover && running + starting + usize::from(has_own_vote) >= needed {
+        let is_mistake = list.is_restored() || starting > 0;
+        if is_mistake && running + starting + usize::from(has_own_vote) >= needed {
             Prospect::Works
         } else if running >= needed {
             Prospect::MayElectLeader

@@ -72,6 +72,17 @@ fn the_force_flag_is_ignored_only_in_place_and_beside_a_quorum() {
 }
 
 #[test]
+fn a_force_flag_that_the_last_run_had_is_ignored_without_a_question() {
+    let scene = |contents| Scene { running: Vec::new(), has_used_force_flag: true, ..Scene::new(contents).forced() };
+    let alone = Data { members: [(member(1).id, member(1))].into(), ..data() };
+    for data in [data(), alone] {
+        assert_eq!(scene(Contents::Sound(data)).outcome(), Some((Action::Run(Permit::Restart), 0)));
+    }
+    let action = scene(damaged(Rebuild::Possible)).with_auto_repair().action();
+    assert!(matches!(action, Action::Change(Change::MoveDatabase(_))), "{action:?}");
+}
+
+#[test]
 fn the_force_flag_waits_while_voters_that_reject_requests_could_be_part_of_a_quorum() {
     let rejecting = |number| (number, 0, Answer::Rejected("alert".to_owned()));
     let scene = |contents, starting| Scene { running: Vec::new(), starting, ..Scene::new(contents).forced() };

@@ -97,8 +97,8 @@ pub fn entry(cause: Cause) -> Entry {
         NoDiagnosis => row("Members gave their own reports, but the call for the diagnosis failed.",
             "Give `why` the endpoints of the other members, or a longer --command-timeout."),
         ForcedNewCluster => row("A member runs with `--force-new-cluster`. Critical if its former members still ran.",
-            "Take the flag out of its configuration: a start with it removes all other members, unless they have a \
-             quorum."),
+            "Take the flag out of its configuration. It counts for one start, and again only after a start without \
+             it."),
         OtherCluster => row("An endpoint leads to [another cluster](../problems/wrong-data-directory.md).",
             "Keep clients away from the other cluster. Unless the endpoint is wrong, that member was restored alone, \
              or started with another data directory or --initial-cluster; `kvorumctl endpoint status` shows all of \

@@ -21,6 +21,7 @@ use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPath
 use kvorum_disk::{
     ExchangeError, LmdbBackend, Marker, MemberFiles, REPLACE, RealFileSystem, ReopenError, WalOpenError,
 };
+use kvorum_start::Settings;
 use kvorum_start::log::{JudgedLog, UnusableLog};
 use kvorum_start::machine::evidence_of_plan;
 use kvorum_start::reading::check_data_loss;
@@ -163,7 +164,9 @@ fn check_first_start(config: &Config, findings: &mut Findings<'_>) {
     let cluster = config.initial_cluster();
     let plan = bootstrap::plan_new_cluster(&cluster, &SystemResolver).ok();
     let Some(plan) = plan.filter(|_| cluster.state == ClusterState::New) else { return };
-    let mut evidence = evidence_of_plan(&settings_of(config), &plan);
+    // The check asks no founder, so the verdict must not wait for one.
+    let settings = Settings { waits_for_founders: false, ..settings_of(config) };
+    let mut evidence = evidence_of_plan(&settings, &plan);
     let is_alone = matches!(&plan, BootstrapPlan::New { members, .. } if members.len() == 1);
     evidence.archived = inquiry::data_in_archive_folder(config);
 

@@ -11,6 +11,7 @@ use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapError};
 use kvorum_config::machine::{check_log_output, check_writable, folder_of};
 use kvorum_config::{Config, Failure, Misconfiguration, Mistake, Notice, Rejection, similar_flag};
+use kvorum_disk::{Marker, MemberFiles};
 use kvorum_member::housekeeping::required_auth::RequiredAuth;
 use kvorum_telemetry::log::{Level, LogOutput, Value};
 
@@ -69,10 +70,13 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     check_outputs(config, findings);
 
     if config.cluster.force_new_cluster {
-        findings.warn(
+        let is_leftover = MemberFiles::real(config.member_paths()).has(Marker::ForceUsed).unwrap_or(false);
+        findings.warn(if is_leftover {
+            "--force-new-cluster: the start would ignore the flag, because the last one had it too"
+        } else {
             "--force-new-cluster: the start would remove all other members from this member's cluster, unless they \
-             have a quorum",
-        );
+             have a quorum"
+        });
     }
     if config.requests.enable_pprof {
         findings.warn("--enable-pprof: there are CPU profiles and a list of threads, but no profiles of Go's runtime");

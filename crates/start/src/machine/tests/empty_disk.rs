@@ -14,7 +14,7 @@ fn beside(running: &[u64]) -> Scene {
 
 /// The cluster lists m1 as never having run.
 fn newcomer_beside(running: &[u64]) -> Scene {
-    let mut scene = Scene { has_met_cluster: true, ..beside(running).with_auto_repair() };
+    let mut scene = Scene { has_met_cluster: true, ..beside(running) };
     scene.list.members[0].client_urls.clear();
     scene
 }
@@ -41,8 +41,9 @@ fn a_founder_waits_ten_seconds_for_a_peer_whose_port_is_open() {
 
 #[test]
 fn a_member_that_has_run_exits_unless_something_will_replace_it() {
-    assert!(matches!(beside(&[2, 3]).action(), Action::Exit(Exit::Loss(_))));
-    assert_eq!(Scene { waits_for_founders: true, ..beside(&[2, 3]) }.outcome(), None);
+    let scene = || Scene { waits_for_founders: true, ..beside(&[2, 3]) };
+    assert!(matches!(scene().action(), Action::Exit(Exit::Loss(_))));
+    assert_eq!(Scene { awaits_admission: true, ..scene() }.outcome(), None);
 
     let mut scene = beside(&[2, 3]).with_auto_repair();
     let process = &mut scene.begin();
@@ -62,19 +63,21 @@ fn a_founder_tells_its_peers_whether_it_has_heard_of_the_cluster() {
 
 #[test]
 fn a_founder_that_met_its_cluster_in_an_earlier_start_waits_for_a_silent_founder() {
-    let scene = || Scene { starting: vec![(2, 0, Answer::Empty)], ..beside(&[]).with_auto_repair() };
+    let scene = || Scene { starting: vec![(2, 0, Answer::Empty)], ..beside(&[]) };
     assert!(founds(Some(scene().action())));
     assert_eq!(Scene { has_met_cluster: true, ..scene() }.outcome(), None);
 }
 
 #[test]
-fn a_founder_waits_only_while_its_former_cluster_answers() {
-    let mut scene = beside(&[2]);
+fn a_founder_waits_until_the_members_of_its_former_cluster_are_empty() {
+    let mut scene = Scene { waits_for_founders: true, ..beside(&[2]) };
     scene.list.cluster_id += 1;
     let process = &mut scene.begin();
     assert_eq!(scene.step(process), None);
 
     scene.running.clear();
+    assert_eq!(scene.step(process), None, "the silent members may have the data");
+    scene.starting = vec![(2, 0, Answer::Empty), (3, 0, Answer::Empty)];
     assert!(founds(scene.step(process)));
 }
 
@@ -109,7 +112,8 @@ fn flags_that_lead_to_no_plan_end_only_a_start_without_auto_repair() {
 
 #[test]
 fn a_new_voter_plans_again_when_its_only_peer_is_back() {
-    let mut scene = Scene { plan: Err(no_peer_answers()), has_met_cluster: false, ..newcomer_beside(&[]) };
+    let mut scene =
+        Scene { plan: Err(no_peer_answers()), has_met_cluster: false, ..newcomer_beside(&[]).with_auto_repair() };
     scene.list.members.pop();
     let process = &mut scene.begin();
     assert_eq!(scene.step(process), None);
@@ -146,39 +150,34 @@ fn a_founder_looks_at_its_disk_again_just_before_it_founds() {
 
 #[test]
 fn a_waiting_member_joins_as_the_learner_that_an_operator_adds_in_its_place() {
-    for waits_for_founders in [true, false] {
-        let mut scene = Scene { waits_for_founders, has_met_cluster: true, ..beside(&[2]) };
-        scene.flags.repairs_itself = !waits_for_founders;
+    for awaits_admission in [true, false] {
+        let mut scene = Scene { awaits_admission, has_met_cluster: true, ..beside(&[2]) };
+        scene.flags.repairs_itself = !awaits_admission;
         let process = &mut scene.begin();
         assert_eq!(scene.step(process), None);
 
         scene.running.push(3);
         let peer_urls = member(1).peer_urls;
         scene.list.members[0] = Member { id: MemberId(9), peer_urls, is_learner: true, ..Member::default() };
-        match scene.step(process) {
-            Some(Action::Run(Permit::First { plan: BootstrapPlan::Join { member_id, remotes, .. }, .. })) => {
-                assert_eq!((waits_for_founders, member_id, remotes), (true, MemberId(9), scene.list.members));
-            }
-            Some(Action::Send(letter)) => {
-                assert_eq!((waits_for_founders, letter.message.sender()), (false, MemberId(9)))
-            }
-            other => panic!("{other:?}"),
-        }
+        let action = scene.step(process);
+        assert!(matches!(&action, Some(Action::Send(letter)) if letter.message.sender() == MemberId(9)), "{action:?}");
+
+        scene.list.members[0].client_urls = vec![StartMark(0).add_to("http://m1:2379")];
+        let Some(Action::Run(Permit::First { plan, .. })) = scene.step(process) else { panic!("it does not run") };
+        let BootstrapPlan::Join { member_id, remotes, .. } = plan else { panic!("it founds a cluster") };
+        assert_eq!((member_id, remotes.len()), (MemberId(9), 3));
     }
 }
 
 #[test]
-fn with_auto_repair_no_cluster_is_founded_beside_a_founder_that_rejects_requests() {
-    let scene = |third| Scene { starting: vec![(2, 0, Answer::Empty), (3, 0, third)], ..beside(&[]) };
-    let rejected = || Answer::Rejected("alert".to_owned());
-    assert!(matches!(scene(Answer::Silent).with_auto_repair().action(), Action::Run(Permit::First { .. })));
-    assert_eq!(scene(rejected()).with_auto_repair().outcome(), None);
-    assert_eq!(scene(rejected()).outcome(), scene(Answer::Silent).outcome());
+fn no_cluster_is_founded_beside_a_founder_that_rejects_requests() {
+    let starting = vec![(2, 0, Answer::Empty), (3, 0, Answer::Rejected("alert".to_owned()))];
+    assert_eq!(Scene { starting, waits_for_founders: true, ..beside(&[]) }.outcome(), None);
 }
 
 #[test]
 fn a_rejected_caller_does_not_delay_founders_that_can_ask_each_other() {
     let starting = vec![(2, 0, Answer::Empty), (3, 0, Answer::Empty)];
-    let scene = Scene { starting, rejected_caller: Some("alert".to_owned()), ..beside(&[]) }.with_auto_repair();
+    let scene = Scene { starting, rejected_caller: Some("alert".to_owned()), waits_for_founders: true, ..beside(&[]) };
     assert!(matches!(scene.action(), Action::Run(Permit::First { .. })));
 }

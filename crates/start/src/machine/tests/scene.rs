@@ -63,6 +63,9 @@ pub struct Scene {
     pub plan: Result<BootstrapPlan, BootstrapError>,
     pub configured_urls: Vec<String>,
     pub waits_for_founders: bool,
+    pub awaits_admission: bool,
+    /// The file `force-used`.
+    pub has_used_force_flag: bool,
     /// The file `cluster-exists`.
     pub has_met_cluster: bool,
     pub delivery: Delivery,
@@ -102,6 +105,8 @@ impl Scene {
             }),
             configured_urls: member(2).peer_urls,
             waits_for_founders: false,
+            awaits_admission: false,
+            has_used_force_flag: false,
             has_met_cluster: false,
             delivery: Delivery::Taken,
             rejected_caller: None,
@@ -123,6 +128,7 @@ impl Scene {
             flags: self.flags.clone(),
             state: ClusterState::New,
             waits_for_founders: self.waits_for_founders,
+            awaits_admission: self.awaits_admission,
             configured_urls: self.configured_urls.clone(),
             client_urls: Vec::new(),
             learners_max: 1,
@@ -204,6 +210,7 @@ impl Scene {
             repair: self.note.clone(),
             recover_request: self.recover_request,
             has_met_cluster: self.has_met_cluster,
+            has_used_force_flag: self.has_used_force_flag,
             file_names,
             ..Notes::default()
         };
