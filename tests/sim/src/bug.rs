@@ -91,14 +91,24 @@ pub enum Bug {
     RevocationsLost,
     /// A restarted member votes and follows at once, without comparing logs.
     LogsNotCompared,
+    /// A start does not remember that the last run had `--force-new-cluster`.
+    ForceFlagForgotten,
+    /// A member without peers passes posted messages to raft.
+    LoneMemberAcceptsPosts,
+    /// The only voter takes a caller's word that the cluster has grown.
+    StrayCallerBelieved,
     /// Raft messages do not carry the history's name. This bug and the next two show only with restores.
     HistoryNotTold,
     /// A start does not read what the member knew about its history.
     HistoryNotStored,
     /// An append in a compact frame arrives without the history, and is taken for one of etcd.
     CompactFramesLookLikeEtcd,
-    /// A founder that does not answer counts as one with an empty disk. This bug and the next two need lost disks.
+    /// A founder that does not answer counts as one with an empty disk. This bug and the next four need lost disks.
     SilenceCountsAsEmpty,
+    /// A founder that rejects requests counts as one with an empty disk.
+    RejectionCountsAsEmpty,
+    /// A lone founder forgets in a restart that it has met its cluster.
+    ClusterForgotten,
     /// A lone founder ignores the members of its real cluster that call it.
     CallersIgnored,
     /// A start cuts off what looks like a torn end of the log before it has judged the data.
@@ -126,7 +136,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 59] = [
+    pub const ALL: [Self; 64] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -170,10 +180,15 @@ impl Bug {
         Self::RenewalSpins,
         Self::RevocationsLost,
         Self::LogsNotCompared,
+        Self::ForceFlagForgotten,
+        Self::LoneMemberAcceptsPosts,
+        Self::StrayCallerBelieved,
         Self::HistoryNotTold,
         Self::HistoryNotStored,
         Self::CompactFramesLookLikeEtcd,
         Self::SilenceCountsAsEmpty,
+        Self::RejectionCountsAsEmpty,
+        Self::ClusterForgotten,
         Self::CallersIgnored,
         Self::LogOpenedBeforeVerdict,
         Self::OldIdReused,

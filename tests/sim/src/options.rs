@@ -13,7 +13,7 @@ pub struct Options {
     pub learners: usize,
     /// These learners are promoted one after the other, as kubeadm does it.
     pub promotes_learners: bool,
-    /// `--wait-for-founders`, which `kvorumctl member start` sets.
+    /// False for `--wait-for-founders=false`.
     pub waits_for_founders: bool,
     pub hardware: Hardware,
     pub theme: Theme,
@@ -140,11 +140,10 @@ impl Options {
         let voters = if self.voters == 1 { 3 } else { self.voters };
         let options = Self { repairs: true, voters, scripted_calls: 0, ..self };
         if options.has_bad_disks() {
-            // Without `--auto-repair`, only `--wait-for-founders` keeps an empty founder from founding alone.
-            let waits_for_founders = options.waits_for_founders || !options.repairs_itself();
             // Two voters survive no bad disk, and only more than three survive a damaged donor beside it.
             let voters = if self.voters < 3 { 5 } else { voters };
-            Self { waits_for_founders, voters, ..options }
+            // A founder that does not wait for the others may found its cluster again on an empty disk.
+            Self { waits_for_founders: true, voters, ..options }
         } else {
             Self { milliseconds: options.milliseconds / 2, ..options }
         }
@@ -167,6 +166,16 @@ impl Options {
     /// Whether the members have `--auto-repair` from their first start.
     pub(crate) fn repairs_itself(&self) -> bool {
         self.has_bad_disks() && !mix(self.seed ^ 0xa070).is_multiple_of(3)
+    }
+
+    /// Whether `--wait-for-founders` is given explicitly, as by `kvorumctl member start`.
+    pub(crate) fn awaits_admission(&self) -> bool {
+        self.waits_for_founders && mix(self.seed ^ 0xad31).is_multiple_of(2)
+    }
+
+    /// Whether all members have `--force-new-cluster` from their first start.
+    pub(crate) fn has_leftover_force_flag(&self) -> bool {
+        self.is_plain() && mix(self.seed ^ 0xf02c).is_multiple_of(4)
     }
 
     /// Whether the run has only the ordinary faults, and none of the endings above.

@@ -40,6 +40,7 @@ mod snapshots;
 mod starts;
 mod state;
 mod strangers;
+mod strays;
 mod surveys;
 mod timing;
 mod unpublished_voters;
@@ -378,6 +379,7 @@ impl World {
         }
         self.plant_in_tick(machine)?;
         self.machines[machine].save_history();
+        self.post_stray_heartbeat(machine)?;
         self.watch_disk(machine)?;
         self.publish(machine)?;
         self.ask_for_promotion(machine);

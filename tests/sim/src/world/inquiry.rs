@@ -43,9 +43,11 @@ impl World {
 
         // The answers count only if the member's own list is at least as recent.
         let mut evidence = self.evidence(machine);
-        if evidence.running.as_ref().is_some_and(|running| running.knows_all_members) {
+        let running = self.host(machine).running.as_ref().expect("it has gathered evidence");
+        if running.raft.is_linearized(running.reader.applied_index()) {
             evidence.answers = heard.lists;
         }
+        self.add_stray_caller(&mut evidence);
         self.carry_out(machine, &verdict::decide(&evidence), &evidence)
     }
 
@@ -79,7 +81,6 @@ impl World {
             history: consensus.history_name(),
             last_write: consensus.last_write(),
             first_election: consensus.first_election(),
-            knows_all_members: running.raft.is_linearized(running.reader.applied_index()),
             ..verdict::Running::default()
         };
         let evidence = Evidence::of_files(host.flags(), Disk::Data(data));

@@ -16,6 +16,7 @@ use kvorum_store::Member;
 
 use super::World;
 use super::faults::Fault;
+use super::lost_majority::FOR_GOOD;
 use super::machine::{LOG_FOLDER, Machine};
 use super::restores::REST_MILLISECONDS;
 use super::strangers::GUARANTEE;
@@ -24,6 +25,9 @@ use crate::options::one_of;
 
 /// How long members that lost their disks are started again and again.
 const STARTS_MILLISECONDS: u64 = 12_000;
+
+/// How often, in thousandths, the members that have lost their disks have lost their certificates too.
+const REJECTION_CHANCE: u64 = 500;
 
 impl World {
     pub(super) fn run_with_lost_disks(&mut self) -> Result<(), Violation> {
@@ -83,6 +87,11 @@ impl World {
             return Err(Violation::new("silence is no evidence", text));
         }
 
+        if initial_members.len() == 1 && self.machines[machine].has_noted_cluster {
+            let text = format!("member {id:x} founds a cluster that it has met in an earlier start");
+            return Err(Violation::new("silence is no evidence", text));
+        }
+
         // A founder asks the other founders. A lone one listens for anybody.
         let inquiry = inquiry.as_ref().expect("it is starting");
         let mut reachable = inquiry.reachable_since.iter().filter(|(_, since)| **since == inquiry.began);
@@ -113,6 +122,10 @@ impl World {
             self.machines[machine].has_lost_disk = true;
         }
 
+        if self.options.waits_for_founders && self.random.chance(REJECTION_CHANCE) {
+            self.reject_certificates(machines);
+        }
+
         let silence_chance = one_of(&mut self.random, &[0, 20, 60]);
         for _ in 0..STARTS_MILLISECONDS / TICK_MILLISECONDS {
             if self.random.chance(silence_chance) {
@@ -123,6 +136,20 @@ impl World {
             }
         }
         self.watch_strangers()
+    }
+
+    /// Lets the members with data reject the certificates of the `emptied` ones, if a founder has data.
+    fn reject_certificates(&mut self, emptied: &[usize]) {
+        let keepers: Vec<usize> = self.members().into_iter().filter(|member| !emptied.contains(member)).collect();
+        if keepers.iter().all(|keeper| *keeper >= self.options.voters) {
+            return;
+        }
+        for (&one, &other) in keepers.iter().flat_map(|keeper| emptied.iter().map(move |empty| (keeper, empty))) {
+            for (from, to) in [(one, other), (other, one)] {
+                let link = self.network.link(from, to);
+                (link.cut_until, link.rejects) = (FOR_GOOD, true);
+            }
+        }
     }
 
     /// The first member starts on a copy from the time when it was the only member.

@@ -24,7 +24,7 @@ use crate::bug::Bug;
 use crate::options::one_of;
 
 /// Longer than any run.
-const FOR_GOOD: u64 = u64::MAX / 4;
+pub(super) const FOR_GOOD: u64 = u64::MAX / 4;
 
 /// The longest time between the loss of contact and the command.
 const OUTAGE_MILLISECONDS_MAX: u64 = 6_000;

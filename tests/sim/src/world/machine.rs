@@ -10,6 +10,7 @@ use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::random::{Random, mix};
 use kvorum_cluster::bootstrap::ClusterState;
+use kvorum_cluster::lone_member::PostedMessages;
 use kvorum_cluster::survey::Resumption;
 use kvorum_cluster::verdict::{Exposure, Flags};
 use kvorum_disk::directory::{MemberPaths, log_id};
@@ -91,6 +92,8 @@ pub struct Machine {
     pub has_withdrawn: bool,
     /// Its database has damage that its start meets.
     pub has_bad_database: bool,
+    /// A start on this disk has written the file `cluster-exists`.
+    pub has_noted_cluster: bool,
     /// `--auto-repair`.
     pub repairs_itself: bool,
     /// How many starts in a row have ended without a run.
@@ -130,6 +133,7 @@ pub struct Running {
     pub ids: Arc<RequestIds>,
     /// Entries are being applied, which takes time.
     pub is_applying: bool,
+    pub posted: PostedMessages,
     pub reader: Reader,
     pub wal: Wal,
     pub snap: SnapDirectory,
@@ -200,6 +204,7 @@ impl Machine {
             has_damage: false,
             has_withdrawn: false,
             has_bad_database: false,
+            has_noted_cluster: false,
             repairs_itself: options.repairs_itself(),
             exits: 0,
             last_obstacle: None,
@@ -247,6 +252,7 @@ impl Machine {
         Settings {
             state: if self.joins { ClusterState::Existing } else { ClusterState::New },
             waits_for_founders: options.waits_for_founders,
+            awaits_admission: options.awaits_admission(),
             configured_urls: (1..=named).map(MemberId).filter(|id| *id != self.address).map(super::peer_url).collect(),
             client_urls: vec![format!("http://{}:2379", flags.name)],
             learners_max: LEARNERS_MAX,
@@ -306,6 +312,9 @@ impl Machine {
         let databases = Path::new(DATABASE_FOLDER);
         create_durable_directories(&*file_system, databases).map_err(text)?;
         incoming::remove_incomplete(&*file_system, databases).map_err(text)?;
+        if options.has_leftover_force_flag() {
+            notes::record_force_flag(&self.files(), true).map_err(text)?;
+        }
         let mut found = self.open_log(&file_system, &snap, options.bug)?;
         self.staged.clear();
         let (writer, reader, restored) = self.open_store()?;
@@ -370,6 +379,7 @@ impl Machine {
             shared: Arc::new(SharedReplica::new(leases, reader.applied_index())),
             ids,
             is_applying: false,
+            posted: PostedMessages::default(),
             reader,
             wal: found.wal,
             snap,

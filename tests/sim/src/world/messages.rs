@@ -6,6 +6,7 @@ use kvorum_api::raftpb::{Message, MessageType};
 use kvorum_peer::Dialect;
 
 use super::faults::Moment;
+use super::machine::{Machine, Running};
 use super::network::{Envelope, STRAGGLER_MILLISECONDS_MAX};
 use super::{Event, Step, World, go_member, wire};
 use crate::bug::Bug;
@@ -124,6 +125,11 @@ impl World {
         let member_id = envelope.message.sender();
         if self.knows_as_removed(to, member_id) {
             self.carry(to, from, Event::Process { machine: from, start, step: Step::RemovalNotice { member_id } });
+            return Ok(());
+        }
+        let Machine { id, running, .. } = &mut self.machines[to];
+        let admits = |running: &mut Running| running.posted.admit(&running.reader.members(), *id, &envelope.message);
+        if !running.as_mut().is_none_or(admits) && !self.has(Bug::LoneMemberAcceptsPosts) {
             return Ok(());
         }
         if self.random.chance(RESPONSE_LOSS_CHANCE) {

@@ -124,7 +124,11 @@ impl World {
         if self.host(peer).inquiry.is_none() {
             Answer::Silent
         } else if self.network.link(machine, peer).rejects {
-            Answer::Rejected("tls: bad certificate".to_owned())
+            let start = self.host(peer).inquiry.as_ref().and_then(|inquiry| inquiry.start.as_ref());
+            let is_empty =
+                start.is_some_and(|start| start.startup_disk() == StartupDisk::Empty { knows_cluster: false });
+            let reason = "tls: bad certificate".to_owned();
+            if is_empty { Answer::EmptyButRejected(reason) } else { Answer::Rejected(reason) }
         } else if self.network.is_blocked(self.now, machine, peer) {
             Answer::Silent
         } else {
@@ -136,6 +140,9 @@ impl World {
         match answer {
             PeerAnswer { list: Answer::Rejected(_), .. } if self.has(Bug::RejectionCountsAsSilence) => {
                 PeerAnswer { list: Answer::Silent, witness: None }
+            }
+            PeerAnswer { list: Answer::Rejected(reason), .. } if self.has(Bug::RejectionCountsAsEmpty) => {
+                PeerAnswer { list: Answer::EmptyButRejected(reason), witness: None }
             }
             PeerAnswer { list: Answer::Silent, .. } if self.has(Bug::SilenceCountsAsEmpty) => {
                 PeerAnswer { list: Answer::Empty, witness: None }

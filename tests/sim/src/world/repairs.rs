@@ -108,6 +108,7 @@ impl World {
         if let Err(error) = change.make(&self.machines[machine].files()) {
             return self.handle_failed_start(machine, &error.to_string());
         }
+        self.machines[machine].has_noted_cluster |= *change == Change::NoteCluster;
         if !self.is_calm && self.random.chance(CRASH_CHANCE) {
             self.lose_power(machine);
         } else if matches!(change, Change::MoveMember(_)) {

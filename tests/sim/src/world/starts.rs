@@ -6,7 +6,7 @@ use kvorum_api::{LogIndex, MemberId};
 use kvorum_base::clock::MemberTime;
 use kvorum_cluster::bootstrap::{BootstrapError, BootstrapPlan};
 use kvorum_cluster::repair::Room;
-use kvorum_disk::{MemberFiles, SnapDirectory, reopen};
+use kvorum_disk::{Marker, MemberFiles, SnapDirectory, reopen};
 use kvorum_history::Violation;
 use kvorum_node::restart::read_position;
 use kvorum_start::actions::{Exit, Permit};
@@ -84,7 +84,12 @@ impl World {
             return Ok(());
         }
 
-        let settings = Settings { nonce: self.random.number(), ..self.machines[machine].settings(&self.options) };
+        if self.has(Bug::ClusterForgotten) {
+            drop(host.files().remove(Marker::ClusterExists));
+        }
+
+        let mut settings = Settings { nonce: self.random.number(), ..self.machines[machine].settings(&self.options) };
+        settings.flags.is_forced = self.options.has_leftover_force_flag();
         let (start, action) = Start::new(settings, MemberTime::START);
         self.begin_process(machine, Some(start));
         self.carry_out_start(machine, action)?;
@@ -174,6 +179,10 @@ impl World {
                     return Ok(());
                 }
                 Action::Run(Permit::Recover(_)) => return self.recover(machine),
+                Action::Run(Permit::Force) => {
+                    let text = format!("member {:x} forces a new cluster", self.machines[machine].id);
+                    return Err(Violation::new("a leftover flag splits nothing", text));
+                }
                 Action::Run(permit) => return self.run_with_permit(machine, permit),
                 Action::Exit(exit) => return self.exit_from_start(machine, &exit),
             };
@@ -193,6 +202,7 @@ impl World {
         // The simulated files have no locks, by which a member would see that the tool waits.
         let recovery = self.recovery.as_ref().filter(|recovery| recovery.survivor == machine);
         reading.notes.recover_request = recovery.and_then(|recovery| recovery.request);
+        reading.notes.has_used_force_flag &= !self.has(Bug::ForceFlagForgotten);
         if let Some(Contents::Damaged(damage)) = &mut reading.contents
             && self.has(Bug::NewerDataGivenUp)
         {

@@ -51,7 +51,7 @@ impl World {
     fn wait_for_verdict(&mut self, emptied: usize) -> Result<(), Violation> {
         let id = self.machines[emptied].id;
         let flags = self.machines[emptied].flags();
-        let flags = Flags { intent: Intent::JoinAs(id), repairs_itself: true, ..flags };
+        let flags = Flags { intent: Intent::JoinAs(id), ..flags };
         let mut evidence = Evidence::of_files(flags, Disk::Empty);
 
         let began = self.now;

@@ -17,7 +17,14 @@ fn find(bug: Bug, guarantee: &str, themes: &[Theme]) {
     let mut others = BTreeSet::new();
     let restores = matches!(bug, Bug::HistoryNotTold | Bug::HistoryNotStored | Bug::CompactFramesLookLikeEtcd);
     let all = (first..).map(|seed| Options { bug: Some(bug), restores, ..Options::from_seed(seed) });
-    let loses_disks = matches!(bug, Bug::SilenceCountsAsEmpty | Bug::CallersIgnored | Bug::LogOpenedBeforeVerdict);
+    let loses_disks = matches!(
+        bug,
+        Bug::SilenceCountsAsEmpty
+            | Bug::RejectionCountsAsEmpty
+            | Bug::ClusterForgotten
+            | Bug::CallersIgnored
+            | Bug::LogOpenedBeforeVerdict
+    );
     let all = all.map(|options| if loses_disks { options.with_lost_disks() } else { options });
     let all = all.map(|options| if bug.needs_repairs() { options.with_repairs() } else { options });
     let all = all.filter(|options| bug != Bug::CompactFramesLookLikeEtcd || options.leaves_member_out_of_restore());
@@ -92,10 +99,15 @@ planted! {
     a_renewal_that_spins => RenewalSpins, "retries pause";
     leases_that_never_expire => RevocationsLost, "abandoned leases end";
     a_restart_without_a_comparison_of_logs => LogsNotCompared, "committed entries are kept", Crashes;
+    a_leftover_force_flag_that_is_obeyed => ForceFlagForgotten, "a leftover flag splits nothing", Crashes;
+    a_lone_member_that_accepts_posts => LoneMemberAcceptsPosts, "strays change nothing";
+    a_stray_caller_that_is_believed => StrayCallerBelieved, "sound members serve";
     a_history_that_is_not_told => HistoryNotTold, "strangers neither vote nor serve";
     a_history_that_is_not_stored => HistoryNotStored, "strangers neither vote nor serve";
     compact_frames_that_look_like_etcds => CompactFramesLookLikeEtcd, "a missed restore is remembered";
     silence_that_counts_as_an_empty_disk => SilenceCountsAsEmpty, "silence is no evidence";
+    a_rejection_that_counts_as_an_empty_disk => RejectionCountsAsEmpty, "silence is no evidence";
+    a_lone_founder_that_forgets_its_cluster => ClusterForgotten, "silence is no evidence";
     a_lone_founder_that_ignores_its_cluster => CallersIgnored, "strangers neither vote nor serve";
     a_refused_start_that_cuts_off_the_log => LogOpenedBeforeVerdict, "a refused start changes nothing";
     a_repair_that_reuses_the_old_id => OldIdReused, "votes are remembered";
