@@ -57,6 +57,7 @@ mod causes;
 mod diagnosis;
 mod durability;
 mod leadership;
+mod lone_member;
 mod outages;
 mod stalls;
 mod tokens;

@@ -204,7 +204,7 @@ fn two_founders(flags: &[&str]) -> [Member; 2] {
 #[test]
 fn a_start_that_waits_for_other_members_turns_clients_away_and_asks_systemd_for_time() {
     run(async {
-        let [mut first, mut second] = two_founders(&["--wait-for-founders", QUICK_ELECTIONS]);
+        let [mut first, mut second] = two_founders(&[QUICK_ELECTIONS]);
         let systemd = supervise(&mut first, &[]);
         first.launch().expect("it starts");
         until_told(&systemd, &["STATUS=it is starting, and waits: ", EXTENSION]).await;
@@ -221,7 +221,7 @@ fn a_start_that_waits_for_other_members_turns_clients_away_and_asks_systemd_for_
 #[test]
 fn a_start_without_a_leader_queues_clients_and_asks_systemd_for_time() {
     run(async {
-        let [mut first, mut second] = two_founders(&[QUICK_ELECTIONS]);
+        let [mut first, mut second] = two_founders(&["--wait-for-founders=false", QUICK_ELECTIONS]);
         let systemd = supervise(&mut first, &[]);
         first.launch().expect("it starts");
         until_told(&systemd, &["waiting for a leader", EXTENSION]).await;

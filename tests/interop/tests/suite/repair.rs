@@ -22,6 +22,7 @@ use serde_json::Value;
 
 const VALUE: &str = "balance=1000";
 const REPAIR: &str = "--auto-repair";
+const NO_WAIT: &str = "--wait-for-founders=false";
 const SLOW_ELECTIONS: &str = "--election-timeout=5000";
 
 /// With these flags a log soon loses its beginning, so that it cannot rebuild the database. A new member gets a
@@ -380,35 +381,24 @@ fn an_emptied_founder_lets_the_member_of_etcd_with_the_newest_log_win() {
     });
 }
 
-/// The member joins again under its old id, because the only peer that answers does not know that it has run.
+/// The new voter may have run before, and stored writes together with the absent member.
 #[test]
-fn an_emptied_joiner_lets_the_member_of_etcd_with_the_newest_log_win() {
+fn a_new_voter_waits_for_an_absent_member_of_etcd() {
     run(async {
         let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
         let mut cluster = Cluster::bootstrap(&[&Program::new("etcd", &etcd); 2], &[QUICK_ELECTIONS]).await;
-        let mut emptied = cluster.prepare(&Program::under_test());
-        let request = pb::MemberAddRequest { peer_urls: vec![emptied.peer_url().to_owned()], is_learner: false };
+        let mut joiner = cluster.prepare(&Program::under_test());
+        let request = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner: false };
         let [holder, absent] = &mut cluster.members[..] else { panic!("two members") };
         let added = until("it is added", async || absent.client().cluster().member_add(request.clone()).await).await;
-        prepare_to_join(&mut emptied, &added.into_inner().members);
+        prepare_to_join(&mut joiner, &added.into_inner().members);
+        write(holder, "acknowledged").await;
         absent.stop();
 
-        emptied.launch().expect("it starts");
-        read(&emptied, "any").await;
-        holder.client().put("acknowledged", "").await;
-        holder.kill();
-        lose_disk(&mut emptied);
-
-        // The member without the write campaigns first.
-        absent.set_flags(timers(10, 100));
+        joiner.launch().expect("it starts");
+        joiner.until_logged(&format!("it waits for {} (", absent.name)).await;
         absent.launch().expect("it starts");
-        until("its peer port answers", async || http::try_begin(absent.peer_url(), "GET", "/members", "")).await;
-        emptied.set_flags(timers(100, 3_000));
-        launch_again(&mut emptied).await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        holder.set_flags(timers(100, 1_000));
-        holder.launch().expect("it starts");
-        assert!(read(absent, "acknowledged").await.1.is_some());
+        assert!(read(&joiner, "acknowledged").await.1.is_some());
     });
 }
 

@@ -13,6 +13,7 @@ use kvorum_testkit::wait::{LONG, run, until};
 use kvorum_testkit::{Folder, command, http, ports, tools};
 
 const SERVES: &str = "ready to serve client requests";
+const NO_WAIT: &str = "--wait-for-founders=false";
 
 fn kvorum() -> Program {
     Program::new("kvorum", &tools::kvorum())
@@ -191,36 +192,61 @@ fn a_cluster_of_its_own_stops_beside_the_real_one_of_another_id_also_after_a_res
 }
 
 #[test]
-fn a_founder_that_waits_for_all_does_not_believe_one_member_that_has_missed_its_first_run() {
+fn a_founder_does_not_believe_one_member_that_has_missed_its_first_run() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[], &[QUICK_ELECTIONS]).await;
-        let [mut late, mut current, mut lagging] = [(); 3].map(|()| cluster.prepare(&kvorum()));
-        form_cluster(&mut [&mut late, &mut current, &mut lagging]);
+        let mut cluster = Cluster::bootstrap(&[], &[QUICK_ELECTIONS, NO_WAIT]).await;
+        let [mut emptied, mut current, mut lagging] = [(); 3].map(|()| cluster.prepare(&kvorum()));
+        form_cluster(&mut [&mut emptied, &mut current, &mut lagging]);
         [&mut current, &mut lagging].into_iter().for_each(|member| member.launch().expect("it starts"));
         lagging.wait_until_ready(LONG).expect("a majority serves");
         lagging.stop();
-        late.restart().expect("it starts as the third founder");
-        late.put_eventually("key").await;
+        tools::run(Command::new("cp").arg("-R").arg(data(&lagging)).arg(lagging.folder().join("copy")))
+            .expect("a copy");
+        lagging.restart().expect("it serves");
+        emptied.restart().expect("it starts as the third founder");
+        emptied.put_eventually("key").await;
         current.stop();
-        lose_disk(&mut late);
+        lose_disk(&mut emptied);
+        lose_disk(&mut lagging);
+        std::fs::rename(lagging.folder().join("copy"), data(&lagging)).expect("the copy exists");
 
         lagging.launch().expect("it starts");
         until("it answers its peers", async || http::try_begin(lagging.peer_url(), "GET", "/members", "").map(drop))
             .await;
-        add_flags(&mut late, &["--wait-for-founders"]);
-        late.launch().expect("it starts");
-        let late = [late];
-        until_all_wait(&late, &format!("waits for an answer from {} (", current.name)).await;
+        emptied.launch().expect("it starts");
+        until_all_wait(std::slice::from_ref(&emptied), &format!("it waits for {} (", current.name)).await;
         current.launch().expect("it starts");
-        until_all_wait(&late, "has already been bootstrapped").await;
+        assert_eq!(emptied.wait(), Ok(Some(1)));
+        assert!(emptied.log().contains("has already been bootstrapped"), "{}", emptied.log());
     });
 }
 
 #[test]
-fn founders_that_wait_for_all_do_not_replace_a_silent_member_that_has_the_data() {
+fn a_new_voter_that_waits_for_a_lost_one_joins_after_a_recovery() {
     run(async {
-        let flags = [QUICK_ELECTIONS, "--wait-for-founders"];
-        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &flags).await;
+        let mut cluster = Cluster::bootstrap(&[], &[QUICK_ELECTIONS, NO_WAIT]).await;
+        let [mut late, mut survivor, mut lost] = [(); 3].map(|()| cluster.prepare(&kvorum()));
+        form_cluster(&mut [&mut late, &mut survivor, &mut lost]);
+        [&mut survivor, &mut lost].into_iter().for_each(|member| member.launch().expect("it starts"));
+        survivor.put_eventually("key").await;
+        lost.kill();
+
+        late.launch().expect("it starts");
+        until_all_wait(std::slice::from_ref(&late), "run `kvorumutl recover`").await;
+        let mut recover = command::kvorumutl();
+        recover.args(["recover", "--data-dir"]).arg(data(&survivor));
+        command::finish(recover, "y\n").check(0, &[]);
+        late.kill();
+        late.restart().expect("it takes its seat");
+        late.put_eventually("later").await;
+        assert_eq!(late.client().get("key").await.as_deref(), Some("value"));
+    });
+}
+
+#[test]
+fn founders_do_not_replace_a_silent_member_that_has_the_data() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[QUICK_ELECTIONS]).await;
         cluster.members[0].put_eventually("key").await;
         cluster.agree().await;
         let [survivor, empty @ ..] = &mut cluster.members[..] else { unreachable!("there are three") };
@@ -239,8 +265,14 @@ fn founders_that_wait_for_all_do_not_replace_a_silent_member_that_has_the_data()
             diagnosis.output
         );
 
+        // With the flag, a founder waits to be replaced. Without it, it exits.
+        empty[0].kill();
+        add_flags(&mut empty[0], &["--wait-for-founders"]);
+        empty[0].launch().expect("it starts");
         survivor.launch().expect("it starts");
-        until_all_wait(empty, "has already been bootstrapped").await;
+        until_all_wait(&empty[..1], "has already been bootstrapped").await;
+        assert_eq!(empty[1].wait(), Ok(Some(1)));
+        assert!(empty[1].log().contains("kvorumctl member replace"), "{}", empty[1].log());
         assert!(empty.iter().all(|member| !data(member).exists()));
         assert!(survivor.is_running(), "{}", survivor.log());
     });
@@ -249,7 +281,7 @@ fn founders_that_wait_for_all_do_not_replace_a_silent_member_that_has_the_data()
 #[test]
 fn empty_founders_take_the_data_of_a_restored_one() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[QUICK_ELECTIONS, "--wait-for-founders"]).await;
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[QUICK_ELECTIONS]).await;
         cluster.members[0].put_eventually("key").await;
         let founders = initial_cluster(&cluster.members);
         let restored = &cluster.members[0];
@@ -267,6 +299,20 @@ fn empty_founders_take_the_data_of_a_restored_one() {
             member.wait_until_ready(LONG).expect("it serves");
             assert_eq!(member.client().get("key").await.as_deref(), Some("value"));
         }
+    });
+}
+
+#[test]
+fn a_restart_without_the_initial_cluster_suspects_nothing() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 2], &[QUICK_ELECTIONS]).await;
+        let member = &mut cluster.members[0];
+        member.stop();
+        let defaults =
+            ["--initial-cluster=default=http://localhost:2380", "--initial-advertise-peer-urls=http://localhost:2380"];
+        add_flags(member, &defaults);
+        member.restart().expect("it serves");
+        assert!(!member.log().contains("the flags describe another cluster"), "{}", member.log());
     });
 }
 
@@ -321,16 +367,21 @@ fn a_replaced_member_that_starts_with_its_old_flags_leaves_nothing_behind() {
 #[test]
 fn a_joining_member_refuses_no_raft_message_while_it_compares_versions() {
     run(async {
-        let mut cluster = Cluster::bootstrap(&[&kvorum(); 2], &[QUICK_ELECTIONS]).await;
+        let mut cluster = Cluster::bootstrap(&[&kvorum(); 3], &[QUICK_ELECTIONS]).await;
         let mut joiner = cluster.prepare(&kvorum());
         let addition = pb::MemberAddRequest { peer_urls: vec![joiner.peer_url().to_owned()], is_learner: true };
         let client = cluster.client(0);
         let added = until("a learner is added", async || client.cluster().member_add(addition.clone()).await).await;
         prepare_to_join(&mut joiner, &added.into_inner().members);
 
+        // The paused member delays the comparison, until the joiner's start is recorded and the quorum is gone.
+        cluster.members[2].signal(Signal::STOP);
+        joiner.launch().expect("it starts");
+        let is_recorded = || http::get(cluster.members[0].peer_url(), "/members").1.contains("#starting-");
+        until("the joiner's start is recorded", async || is_recorded().then_some(()).ok_or("not yet")).await;
+
         // Without a quorum, the remaining member cannot say whether a downgrade is under way, and the joiner waits.
         cluster.members[1].kill();
-        joiner.launch().expect("it starts");
         let is_comparing = async || joiner.log().contains("failed to get version").then_some(()).ok_or("not yet");
         until("the joiner compares versions", is_comparing).await;
 
@@ -406,7 +457,7 @@ fn a_founder_that_starts_late_is_not_refused_by_the_archive_of_the_others() {
         let folder = Folder::new();
         let archive = format!("--archive={}", folder.file("archive"));
         let mut members = [1, 2, 3].map(|number| {
-            let mut member = Member::prepare(&tools::kvorum(), &[QUICK_ELECTIONS, &archive]);
+            let mut member = Member::prepare(&tools::kvorum(), &[QUICK_ELECTIONS, NO_WAIT, &archive]);
             member.name = format!("m{number}");
             member
         });

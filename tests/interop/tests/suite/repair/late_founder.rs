@@ -3,6 +3,7 @@
 use kvorum_testkit::network::{Flow, Network, Traffic};
 use kvorum_testkit::process::form_cluster;
 
+use super::lost_majority::recover;
 use super::*;
 
 /// The line lists all silent founders, in the order of their ids.
@@ -10,7 +11,7 @@ const WAIT_FOR_HOLDER: &[&str] = &["it waits for an answer from", "holder ("];
 
 fn prepare() -> [Member; 3] {
     ["holder", "emptied", "late"].map(|name| {
-        let mut member = Member::prepare(&Program::under_test().binary, &[REPAIR]);
+        let mut member = Member::prepare(&Program::under_test().binary, &[REPAIR, NO_WAIT]);
         member.name = name.to_owned();
         member
     })
@@ -50,11 +51,10 @@ fn either_empty_founder_remembers_the_cluster_and_tells_the_other() {
             launch_until_logged(&mut members[witness], WAIT_FOR_HOLDER).await;
             launch_until_logged(&mut members[other], WAIT_FOR_HOLDER).await;
 
-            let [holder, emptied, late] = &mut members;
+            // Two of three voters are empty, so only an operator can tell that the holder has all writes.
+            let [holder, emptied, _] = &mut members;
             launch_again(holder).await;
-            late.kill();
-            late.set_flags(Vec::new());
-            late.launch().expect("it starts");
+            recover(holder, "y\n").check(0, &[]);
             assert_eq!(read(emptied, "account").await.1.as_deref(), Some(VALUE));
         });
     }

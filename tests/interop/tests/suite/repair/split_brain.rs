@@ -82,6 +82,28 @@ fn a_forgotten_force_flag_waits_beside_members_that_reject_the_certificate() {
 }
 
 #[test]
+fn founders_begin_beside_a_rejected_one_only_if_its_disk_is_empty() {
+    run(async {
+        let certificates = Certificates::new();
+        let mut cluster = certificates.cluster(3).await;
+        cluster.members.iter_mut().for_each(Member::kill);
+        let [rejected, others @ ..] = &mut cluster.members[..] else { unreachable!("there are three") };
+        rejected.set_flags(certificates.flags("good", &["--peer-cert-allowed-cn=nobody"]));
+        rejected.launch().expect("it starts");
+        for member in &mut *others {
+            std::fs::remove_dir_all(data(member)).expect("it exists");
+            member.launch().expect("it starts");
+            member.until_logged("founds no cluster while it cannot ask a running peer").await;
+        }
+
+        lose_disk(rejected);
+        rejected.launch().expect("it starts");
+        others[0].put_eventually("founded").await;
+        rejected.until_logged("founds no cluster while it cannot ask a running peer").await;
+    });
+}
+
+#[test]
 fn the_only_founder_founds_no_second_cluster_while_rejected_members_call() {
     run(async {
         let certificates = Certificates::new();
@@ -89,7 +111,7 @@ fn the_only_founder_founds_no_second_cluster_while_rejected_members_call() {
         cluster.join(&Program::under_test(), true, 0).await;
         let founder = &mut cluster.members[0];
         lose_disk(founder);
-        founder.set_flags(certificates.flags("expired", &[REPAIR]));
+        founder.set_flags(certificates.flags("expired", &[]));
         founder.launch().expect("it starts");
         founder.until_logged("founds no cluster while it cannot ask a running peer").await;
     });

@@ -103,7 +103,7 @@ fn a_new_cluster_replaces_an_old_one_machine_by_machine() {
 #[test]
 fn a_late_founder_leaves_only_the_folder_that_etcds_scripts_remove() {
     run(async {
-        let mut cluster = Cluster::prepare_all(&[&Program::under_test(); 3], flags(&[REPAIR]));
+        let mut cluster = Cluster::prepare_all(&[&Program::under_test(); 3], flags(&[REPAIR, NO_WAIT]));
         cluster.form();
         cluster.members[..2].iter_mut().for_each(|member| member.launch().expect("it starts"));
         cluster.members[0].wait_until_ready(LONG).expect("a majority serves");
@@ -153,6 +153,83 @@ fn a_force_flag_that_all_members_have_makes_only_one_cluster() {
         cluster.members[0].restart().expect("it serves");
         assert_eq!(ids(&cluster.members[0]).await.len(), 2);
         assert_has_account(&cluster.members[1]).await;
+    });
+}
+
+#[test]
+fn a_leftover_force_flag_does_not_split_the_cluster_after_a_power_failure() {
+    run(async {
+        let mut cluster = cluster_with_account(&[FORCE]).await;
+        cluster.members.iter_mut().for_each(Member::kill);
+        cluster.members.truncate(1);
+        force_again(&mut cluster.members[0]);
+        for _ in 0..2 {
+            let joined = cluster.join(&Program::under_test(), true, 0).await;
+            cluster.promote(joined, 0).await;
+        }
+
+        // The first member has obeyed the flag, and the others have had it since they joined.
+        for first in 0..2 {
+            cluster.members.iter_mut().for_each(Member::kill);
+            let starts = |member: &Member| member.log().matches("starting local member").count();
+            let before = starts(&cluster.members[first]);
+            cluster.members[first].launch().expect("it starts");
+            until_value("it runs raft", || starts(&cluster.members[first]), |count| *count > before).await;
+            assert!(cluster.members[first].log().contains("`kvorumutl discard force-used"));
+
+            cluster.members[2].launch().expect("it starts");
+            assert_has_account(&cluster.members[first]).await;
+            assert_eq!(ids(&cluster.members[first]).await.len(), 3);
+        }
+
+        // A start without the flag makes it count again.
+        let member = &mut cluster.members[1];
+        member.stop();
+        member.set_flags(flags(&[]));
+        member.restart().expect("it serves");
+        cluster.members.iter_mut().for_each(Member::kill);
+        cluster.members[1].set_flags(flags(&[FORCE]));
+        cluster.members[1].restart().expect("it serves alone");
+        assert_eq!(ids(&cluster.members[1]).await.len(), 1);
+    });
+}
+
+fn force_again(member: &mut Member) {
+    let mut discard = command::kvorumutl();
+    discard.args(["discard", "force-used", "--data-dir"]).arg(data(member));
+    command::finish(discard, "").check(0, &["Deleted"]);
+    member.restart().expect("it serves alone");
+}
+
+#[test]
+fn a_learner_that_is_the_only_peer_replaces_itself() {
+    run(async {
+        let mut cluster = Cluster::bootstrap(&[&Program::under_test()], &[QUICK_ELECTIONS, REPAIR]).await;
+        cluster.join(&Program::under_test(), true, 0).await;
+        let [voter, learner] = &mut cluster.members[..] else { unreachable!("there are two") };
+        lose_disk(learner);
+        learner.restart().expect("it returns");
+
+        let listed = ids(voter).await;
+        assert!(listed.len() == 2 && !listed.contains(&learner.id), "{listed:x?}");
+    });
+}
+
+#[test]
+fn a_member_whose_folder_is_a_link_repairs_itself_behind_that_link() {
+    run(async {
+        let mut cluster = cluster_with_account(&[REPAIR]).await;
+        let member = &mut cluster.members[2];
+        member.stop();
+        let (folder, volume) = (data(member).join("member"), member.folder().join("volume"));
+        std::fs::rename(&folder, &volume).expect("it is moved");
+        std::os::unix::fs::symlink(&volume, &folder).expect("a link");
+        std::fs::remove_dir_all(volume.join("wal")).expect("the log exists");
+
+        member.launch().expect("it starts");
+        member.until_logged("the repair of this member is complete").await;
+        assert!(read(member, "account").await.1.is_some());
+        assert!(folder.is_symlink() && volume.join("wal").exists());
     });
 }
 
