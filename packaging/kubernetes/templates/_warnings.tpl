@@ -46,7 +46,7 @@ WARNING: {{ . }} in extraFlags is ignored, because the chart finds the members a
   {{- end }}
 {{- end }}
 {{- if include "kvorum.forcesNewCluster" . }}
-WARNING: force-new-cluster applies at every start. Remove it once the member runs.
+WARNING: force-new-cluster is meant for one start. Remove it once the member runs.
 {{- end }}
 
 {{- $used := include "kvorum.global" . | fromJson }}
