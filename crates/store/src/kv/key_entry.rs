@@ -8,11 +8,13 @@
 //! value is in memory, the key is not stored separately, but read from the encoded `KeyValue`.
 
 mod content;
+mod packing;
 
 use kvorum_api::LeaseId;
 
 use self::content::Content;
 pub(crate) use self::content::head_of;
+use self::packing::{pack, unpack};
 use super::stamps::{Stamp, Stamps};
 use crate::revision::{KvBytes, Revision};
 
@@ -196,23 +198,20 @@ impl KeyEntry {
     }
 
     /// A tombstone that carries the key's last put in `create_revision` and `version`, which it does not need. So a
-    /// deletion takes no memory, and a full member can make room. `None` if a number does not fit into 32 bits.
+    /// deletion takes no memory, and a full member can make room. `None` if the numbers of the put do not fit.
     #[inline]
     fn packed_tombstone(&self, revision: Revision) -> Option<Stamp> {
-        let pack = |high: i64, low: i64| {
-            Some(i64::from(u32::try_from(high).ok()?) << 32 | i64::from(u32::try_from(low).ok()?))
-        };
-        let create_revision = pack(revision.main.wrapping_sub(self.main), self.sub())?;
-        let version = pack(self.main.wrapping_sub(self.create_revision), self.version)?;
-        Some(Stamp { revision, create_revision, version })
+        let distance = revision.main.wrapping_sub(self.main);
+        let packed = pack([distance, self.sub(), self.main.wrapping_sub(self.create_revision), self.version])?;
+        Some(Stamp { revision, create_revision: (packed >> 64) as i64, version: packed as i64 })
     }
 
     /// The put that a [`Self::packed_tombstone`] carries.
     fn deleted_put(&self) -> Option<Stamp> {
-        let unpack = |packed: i64| (i64::from((packed >> 32) as u32), i64::from(packed as u32));
         self.is_deleted_in_place().then(|| {
-            let (distance, sub) = unpack(self.create_revision);
-            let (age, version) = unpack(self.version);
+            let packed =
+                u128::from(self.create_revision.cast_unsigned()) << 64 | u128::from(self.version.cast_unsigned());
+            let [distance, sub, age, version] = unpack(packed);
             let main = self.main.wrapping_sub(distance);
             Stamp { revision: Revision::new(main, sub), create_revision: main.wrapping_sub(age), version }
         })
@@ -465,7 +464,7 @@ mod tests {
 
     #[test]
     fn a_deletion_in_place_keeps_the_put_whatever_its_numbers() {
-        let numbers = [1, i64::from(i32::MAX) + 1, i64::from(u32::MAX), i64::from(u32::MAX) + 1];
+        let numbers = [1, i64::from(i32::MAX) + 1, i64::from(u32::MAX), i64::from(u32::MAX) + 1, 1 << 51];
         for (distance, age) in numbers.into_iter().flat_map(|distance| numbers.map(|age| (distance, age))) {
             for version in numbers {
                 let put = Stamp { revision: Revision::new(2 + age, u32::MAX.into()), create_revision: 2, version };

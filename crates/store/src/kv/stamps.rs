@@ -2,7 +2,7 @@
 //!
 //! The list is a sequence of blocks of [`BLOCK_BYTES`], so that a lookup is a binary search followed by a scan of one
 //! block. All numbers are varints. A block starts with one byte, the number of its stamps that a compaction has
-//! dropped, and a full stamp: main, sub, create revision, version. Each further stamp starts with a tag:
+//! dropped, and a [full stamp](Stamp::full). Each further stamp starts with a tag:
 //!
 //! | tag | meaning |
 //! |---|---|
@@ -38,13 +38,20 @@ impl Stamp {
     }
 
     /// The numbers that encode this stamp in full: `tag`, main revision, sub revision, create revision and version.
+    ///
+    /// After a revision jump, a revision takes seven bytes. So the key's age replaces its create revision if it is
+    /// smaller, which the lowest bit of the sub revision then says.
     fn full(&self, tag: u64) -> [u64; 5] {
-        [tag, self.revision.main as u64, self.revision.sub as u64, self.create_revision as u64, self.version as u64]
+        let (main, created) = (self.revision.main as u64, self.create_revision as u64);
+        let age = main.wrapping_sub(created);
+        [tag, main, 2 * self.revision.sub as u64 + u64::from(age < created), created.min(age), self.version as u64]
     }
 
     fn take_full(bytes: &mut &[u8]) -> Option<Self> {
         let mut number = || take_varint(bytes).map(u64::cast_signed);
-        Some(Self { revision: Revision::new(number()?, number()?), create_revision: number()?, version: number()? })
+        let (main, sub, created, version) = (number()?, number()?, number()?, number()?);
+        let create_revision = if sub % 2 == 1 { main.wrapping_sub(created) } else { created };
+        Some(Self { revision: Revision::new(main, sub / 2), create_revision, version })
     }
 }
 
