@@ -141,15 +141,23 @@ impl Client {
 
     /// Opens a watch stream and creates one watcher on it.
     pub async fn watch(&self, request: pb::WatchCreateRequest) -> Watch {
-        let mut watch = self.watch_stream().await;
-        watch.create(request);
+        // etcd sends the stream's headers only with the first response.
+        let first = pb::watch_request::RequestUnion::CreateRequest(request);
+        let mut watch = self.open_watch_stream(Some(first)).await;
         let created = watch.next().await;
         assert!(created.created, "{created:?}");
         watch
     }
 
     pub async fn watch_stream(&self) -> Watch {
+        self.open_watch_stream(None).await
+    }
+
+    async fn open_watch_stream(&self, first: Option<pb::watch_request::RequestUnion>) -> Watch {
         let (requests, receiver) = mpsc::unbounded_channel();
+        if first.is_some() {
+            requests.send(pb::WatchRequest { request_union: first }).expect("the receiver is here");
+        }
         let mut client = WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX);
         let responses = client.watch(UnboundedReceiverStream::new(receiver)).await.expect("a watch stream");
         Watch { requests, responses: responses.into_inner() }
