@@ -33,7 +33,7 @@
 //!
 //! After its watch was interrupted, the cache reads all keys and compares them with its own, to notice a restored
 //! cluster that has kept its id and passed the cache's revision. Such a restore is **not noticed** behind a gRPC proxy
-//! that hides the interruption. A restore with `--bump-revision` and `--mark-compacted` is always noticed.
+//! that hides the interruption. A restore that raises the revision, as Kvorum's does, is always noticed.
 //!
 //! The cache also has a cheaper comparison, in which the server sends only the number of keys and the newest keys. The
 //! cache uses it to confirm its revision after writes outside its prefix, if it has no reliable progress notifications:

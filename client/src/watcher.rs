@@ -41,8 +41,8 @@
 //!
 //! # Another history
 //!
-//! A cluster that is restored from a snapshot uses revisions a second time, so a watch that simply resumed would miss
-//! events. The watch ends with [`WatchError::HistoryChanged`] instead, if
+//! etcd uses revisions a second time after a restore, as Kvorum does with `--keep-revisions`, so a watch that simply
+//! resumed would miss events. The watch ends with [`WatchError::HistoryChanged`] instead, if
 //!
 //! - the cluster's id has changed, or the name that Kvorum gives each restore and forced new cluster,
 //! - the cluster's revision is lower than one that the watch has seen, or
@@ -58,7 +58,7 @@
 //! snapshot or compacted. It may also miss a put that the new history has with another value.
 //!
 //! Behind etcd's gRPC proxy a watch is not resumed, so it notices only a changed cluster id, with the next event. A
-//! restore with `--bump-revision` and `--mark-compacted` ends every watch.
+//! restore that raises the revision, as Kvorum's does, ends every watch that has seen a lost revision.
 
 mod entry;
 pub(crate) mod history;

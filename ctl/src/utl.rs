@@ -58,10 +58,9 @@ pub static PROGRAM: Program = Program {
                         long: "Make a new data directory from a backup of Kvorum or etcd. Its member belongs to a new \
                             cluster. For\na cluster of several members, run this once for each, with the same file and \
                             --initial-cluster\nand its own --name, --initial-advertise-peer-urls and --data-dir.\n\n\
+                            The new cluster continues above all revisions that clients may have seen.\n\n\
                             With --archive and --at in place of the file, it restores any moment of a continuous \
-                            backup. It then\nraises the revision above all in the archive and marks history as \
-                            compacted, so that watchers begin\nagain, and prints the arguments that give the other \
-                            members the same data.",
+                            backup, and\nprints the arguments that give the other members the same data.",
                         examples: &[
                             ("A single member", "kvorumutl snapshot restore backup.db --data-dir new-data"),
                             (
@@ -80,7 +79,7 @@ pub static PROGRAM: Program = Program {
                                  new-data",
                             ),
                             (
-                                "Let clients see that revisions changed, so that their watches and caches begin again",
+                                "Beside members that etcdutl restores with the same flags",
                                 "kvorumutl snapshot restore backup.db --data-dir new-data --bump-revision 1000000000 \
                                  \\\n  --mark-compacted",
                             ),

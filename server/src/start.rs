@@ -44,6 +44,7 @@ mod ports;
 pub mod progress;
 #[doc(hidden)]
 pub mod recovery;
+mod revisions;
 mod running;
 mod single_voter;
 mod srv_records;

@@ -117,7 +117,7 @@ impl<'a> MutexGuard<'a> {
 
     /// The fencing token: the revision at which the holder joined the queue. It is greater than the token of every
     /// earlier holder that excludes this holder, so a resource can refuse a token below the greatest that it has seen.
-    /// After a restore from a snapshot, that holds only with `--bump-revision`.
+    /// Across a restore of etcd, that holds only with `--bump-revision`.
     #[must_use]
     #[doc(alias = "fencing_token")]
     pub fn revision(&self) -> i64 {

@@ -132,6 +132,25 @@ fn a_restore_of_kvorum_ends_a_watch_without_events() {
     });
 }
 
+/// The second restore gives the cluster the same id and name again, so only the revisions tell.
+#[test]
+fn a_second_restore_of_a_snapshot_ends_a_watch_too() {
+    wait::run(async {
+        let mut server = Restorable::start(Kind::Kvorum).await.unwrap();
+        server.put("a", "saved").await;
+        server.save().await;
+        for _ in 0..2 {
+            server.put("a", "lost").await;
+            let mut idle = server.client.watch("idle").await.unwrap();
+            server.restore_with(&[]).await;
+            server.put("idle", "missed").await;
+            server.reconnect();
+            let end = idle.next().await;
+            assert!(matches!(end, Some(Err(WatchError::Compacted { .. } | WatchError::HistoryChanged(_)))), "{end:?}");
+        }
+    });
+}
+
 /// The lease comes back, in a cluster with the same id and a higher revision.
 #[test]
 fn a_restore_of_kvorum_ends_a_session() {

@@ -89,7 +89,14 @@ impl Restorable {
     }
 
     /// Replaces the member's data by the snapshot. The proxy lets nobody through until [`Self::reconnect`].
+    /// Unless `flags` raise the revision, the restore uses revisions a second time, as etcd's does.
     pub async fn restore(&mut self, flags: &[&str]) {
+        let keeps = self.kind == Kind::Kvorum && !flags.contains(&"--mark-compacted");
+        self.restore_with(&[flags, if keeps { &["--keep-revisions"] } else { &[] }].concat()).await;
+    }
+
+    /// Gives the tool no other flags than `flags` and those of the member.
+    pub async fn restore_with(&mut self, flags: &[&str]) {
         self.proxy.set(Mode::Cut);
         self.member.kill();
         let folder = self.member.folder();

@@ -23,6 +23,7 @@ pub mod nested;
 mod numbers;
 mod raft_log;
 pub mod ranges;
+mod revision_jump;
 mod secrets;
 mod sent_on;
 mod snapshot_options;

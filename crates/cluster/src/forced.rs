@@ -5,14 +5,20 @@
 //! itself. The commit index on disk cannot be the limit, because it is written only with the next entries: the last
 //! write that was acknowledged to a client usually lies beyond it.
 //!
+//! The new cluster begins with a revision jump ([`kvorum_store::Gaps`]). The former cluster may have committed other
+//! entries in place of those beyond the commit index, so the gap also covers their revisions.
+//!
 //! Nothing is written here; the caller must write the new entries to the log before anything else.
 
 use std::fmt::Display;
+use std::time::Duration;
 
+use kvorum_api::etcdserverpb::RevisionJumpRequest;
 use kvorum_api::raftpb::{ConfChange, ConfState, Entry, EntryType};
 use kvorum_api::{LogIndex, MemberId, Position, Term};
+use kvorum_base::clock::microseconds;
 use kvorum_node::{HardState, RecoveredLog};
-use kvorum_store::{Member, MemberChange};
+use kvorum_store::{Member, MemberChange, RequestKind, decode_request};
 use prost::Message;
 
 use super::reconfiguration::{add_change, promote_change, remove_change};
@@ -25,9 +31,9 @@ const PEER_URL: &str = "http://localhost:2380";
 pub struct Forced {
     /// The entries that are kept unchanged.
     pub kept: Vec<Entry>,
-    /// The entries to write after `kept`, ending with the changes that remove all other members. If the log has an
-    /// unapplied removal of this member, these entries start at that index: the removal becomes an empty entry, and the
-    /// later entries are written again in a new term.
+    /// The entries to write after `kept`, ending with the revision jump and the changes that remove all other
+    /// members. If the log has an unapplied removal of this member, these entries start at that index: the removal
+    /// becomes an empty entry, and the later entries are written again in a new term.
     pub written: Vec<Entry>,
     /// The hard state to write together with `written`. It commits every entry.
     pub hard_state: HardState,
@@ -44,16 +50,19 @@ pub struct UnreadableEntry {
 }
 
 /// Computes the new log of the member `own_id`. `log` must match its backend, which holds the entries up to `applied`.
-/// The new cluster gets `learners`, whatever its limit for them is.
+/// The new cluster gets `learners`, whatever its limit for them is. `since_epoch` is the wall clock.
 pub fn force(
     log: RecoveredLog,
     applied: LogIndex,
     own_id: MemberId,
     learners: &[Member],
+    since_epoch: Duration,
 ) -> Result<Forced, UnreadableEntry> {
     let last_index = log.last_index();
     let last_term = log.entries.last().map_or(log.snapshot.term, |entry| Term(entry.term()));
     let mut kept = log.entries;
+    let uncommitted = kept.iter().filter(|entry| entry.index() > log.hard_state.commit.max(applied).0);
+    let uncommitted_writes = uncommitted.filter(|entry| may_make_revision(entry)).count();
 
     let mut members = Members::new(&log.conf_state);
     let mut removal = None;
@@ -77,21 +86,34 @@ pub fn force(
 
     let mut changes = members.changes_to(own_id);
     changes.extend(learners.iter().map(|learner| add_change(learner, learners.len())));
-    written.extend(changes.into_iter().zip(last_index.0 + 1..).map(|(change, index)| Entry {
-        r#type: Some(EntryType::EntryConfChange as i32),
+    let was_alone = written.is_empty() && changes.is_empty();
+
+    // The jump comes first, so that a crash during the write cannot leave a member that is alone without it.
+    let doubtful_revisions = if was_alone { 0 } else { u32::try_from(uncommitted_writes).unwrap_or(u32::MAX) };
+    let jump =
+        RevisionJumpRequest { unix_microseconds: microseconds(since_epoch), known_revision: 0, doubtful_revisions };
+    let changes = changes.into_iter().map(|change| (EntryType::EntryConfChange, change.encode_to_vec().into()));
+    let added = std::iter::once((EntryType::EntryNormal, jump.into_entry_data())).chain(changes);
+    written.extend(added.zip(last_index.0 + 1..).map(|((kind, data), index)| Entry {
+        r#type: Some(kind as i32),
         term: Some(term.0),
         index: Some(index),
-        data: Some(change.encode_to_vec().into()),
+        data: Some(data),
     }));
 
     let commit = written.last().map_or(last_index, |entry| LogIndex(entry.index()));
-    let hard_state = match written.is_empty() {
-        true => HardState { commit, ..log.hard_state },
-        false => HardState { term, vote: Some(own_id), commit },
-    };
+    let hard_state = HardState { term, vote: Some(own_id), commit };
     let position_of = |entry: &Entry| Position { index: LogIndex(entry.index()), term: Term(entry.term()) };
-    let shared = (!written.is_empty()).then(|| kept.last().map_or(log.snapshot, position_of));
+    let shared = (!was_alone).then(|| kept.last().map_or(log.snapshot, position_of));
     Ok(Forced { kept, written, hard_state, shared })
+}
+
+/// Whether applying the entry may raise the revision. An entry that cannot be read here may.
+fn may_make_revision(entry: &Entry) -> bool {
+    use RequestKind::{DeleteRange, LeaseRevoke, Put, Txn};
+    let changes_keys = |request| matches!(RequestKind::of(&request), Some(Put | DeleteRange | Txn | LeaseRevoke));
+    entry.r#type() == EntryType::EntryNormal
+        && entry.data.as_ref().is_some_and(|data| decode_request(data).map_or(true, changes_keys))
 }
 
 fn read_change(entry: &Entry) -> Result<Option<MemberChange>, UnreadableEntry> {

@@ -56,6 +56,8 @@ pub enum Marker {
     History,
     /// How the history began, for the archive, which encodes it.
     ArchiveOrigin,
+    /// What a restore has decided about the revisions, encoded by `kvorum-replica`.
+    RestoredRevisions,
     /// An empty file: these data have been in an archive, so the operator probably wants one.
     Archived,
     /// Ties the data directory to its log; see [`crate::directory::log_id`].
@@ -88,6 +90,7 @@ impl Marker {
             Self::DataFormat => "data-format",
             Self::History => "history",
             Self::ArchiveOrigin => "archive-origin",
+            Self::RestoredRevisions => "restored-revisions",
             Self::Archived => "archived",
             Self::LogId | Self::LogIdOfLog => "log-id",
             Self::Replay => "replay",
@@ -119,6 +122,7 @@ impl Marker {
         matches!(
             self,
             Self::Replay
+                | Self::RestoredRevisions
                 | Self::Rollback
                 | Self::Repair
                 | Self::ClusterExists

@@ -703,8 +703,7 @@ impl Core {
     /// Estimates the number of records in the database, as the total for the progress of long tasks: one record for
     /// each key, and one for each revision since the last compaction.
     pub fn estimated_records(&self) -> u64 {
-        let revisions = self.reader.revision() - self.reader.compact_revision().max(0);
-        self.reader.statistics().keys + revisions.unsigned_abs()
+        self.reader.statistics().keys + self.reader.kept_revisions()
     }
 
     /// Average duration of recent log fsyncs.

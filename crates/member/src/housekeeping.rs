@@ -30,6 +30,7 @@ use crate::integrity::repair::{self, RepairFiles};
 use crate::integrity::{replay_check, self_check};
 use crate::recovery::lost_majority;
 use crate::recovery::misplaced_data::MisplacedDataCheck;
+use crate::recovery::revision_gaps;
 use crate::replication::peer_bridge::PeerBridge;
 use crate::space::defragmentation::Defragmentation;
 use crate::space::quota_recheck;
@@ -109,6 +110,7 @@ impl Housekeeping {
             tokio::join!(self.compare_all_data(), self.compare_compactions(), quota_recheck::run(&self.core))
         };
         tokio::join!(
+            revision_gaps::run(&self.core),
             self.advance_ticks(),
             publish,
             versions,

@@ -3,7 +3,9 @@
 //! - [`lost_files`] pauses a member whose open files were deleted or moved.
 //! - [`misplaced_data`] checks that the member has the right data directory.
 //! - `lost_majority` answers `kvorumutl recover`.
+//! - `revision_gaps` keeps the revisions of a lost history unreadable beside etcd.
 
 pub mod lost_files;
 pub(crate) mod lost_majority;
 pub mod misplaced_data;
+pub(crate) mod revision_gaps;

@@ -16,6 +16,7 @@ mod pending_changes;
 mod persistence;
 mod renewals;
 mod replication;
+mod revision_jump;
 mod rollback;
 mod stale_tail;
 mod start;

@@ -5,6 +5,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use kvorum_store::Gaps;
+
 /// When to compact history automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
@@ -76,10 +78,10 @@ impl AutoCompactor {
 
     /// Returns the revision to compact to, if a compaction is due. `revision` is the store's current revision, and is
     /// sampled for later checks.
-    pub fn due(&mut self, now: Duration, revision: i64) -> Option<i64> {
+    pub fn due(&mut self, now: Duration, revision: i64, gaps: &Gaps) -> Option<i64> {
         match &mut self.policy {
             Policy::Revision { keep } => {
-                let target = revision.saturating_sub(*keep);
+                let target = gaps.back_from(revision, *keep);
                 (target > 0 && target != self.last).then_some(target)
             }
             Policy::Periodic { period, samples, last_success, compacted_before } => {
@@ -140,7 +142,7 @@ mod tests {
         let mut done = Vec::new();
         while now.as_secs() < until {
             now += compactor.interval();
-            if let Some(target) = compactor.due(now, revision(now)) {
+            if let Some(target) = compactor.due(now, revision(now), &Gaps::default()) {
                 compactor.completed(now, target);
                 done.push((now.as_secs(), target));
             }
@@ -188,15 +190,15 @@ mod tests {
         let mut compactor = AutoCompactor::new(periodic(100), 1).expect("compaction is on");
         let mut check = |seconds| {
             let revision = i64::try_from(1 + seconds).expect("a small number");
-            compactor.due(Duration::from_secs(seconds), revision)
+            compactor.due(Duration::from_secs(seconds), revision, &Gaps::default())
         };
         for seconds in (10..100).step_by(10) {
             assert_eq!(check(seconds), None);
         }
         assert_eq!([check(100), check(110), check(120)], [Some(1), Some(1), Some(11)]);
         compactor.completed(Duration::from_secs(120), 11);
-        assert_eq!(compactor.due(Duration::from_secs(219), 220), None);
-        assert!(compactor.due(Duration::from_secs(220), 221).is_some());
+        assert_eq!(compactor.due(Duration::from_secs(219), 220, &Gaps::default()), None);
+        assert!(compactor.due(Duration::from_secs(220), 221, &Gaps::default()).is_some());
     }
 
     /// `leads` tells whether this member leads at a given second. Returns the compactions as (seconds, compacted to).
@@ -211,7 +213,7 @@ mod tests {
                 let revision = i64::try_from(1 + now.as_secs()).expect("a small number");
                 if !leads(now.as_secs()) {
                     compactor.sample(revision);
-                } else if let Some(target) = compactor.due(now, revision) {
+                } else if let Some(target) = compactor.due(now, revision, &Gaps::default()) {
                     compactor.completed(now, target);
                     done.push((now.as_secs(), target));
                 }

@@ -53,8 +53,8 @@ pub struct MachineOutput<W> {
     pub alarms_lifted: Vec<AlarmMember>,
     /// Members were added, removed or updated.
     pub membership_changed: bool,
-    /// The cluster was downgraded to a version that cannot apply the existing entries of the log. A snapshot is needed,
-    /// so that the next start does not read them.
+    /// The log has entries that the next program on it may be unable to apply, after a downgrade or a revision jump. A
+    /// snapshot is needed, so that the next start does not read them.
     pub snapshot_forced: bool,
     /// Users, roles or permissions changed: the permissions of open watches must be checked again.
     pub auth_changed: bool,
@@ -359,6 +359,7 @@ impl<W> Machine<W> {
             }
         }
 
+        output.snapshot_forced |= std::mem::take(&mut effects.revision_jumped);
         if std::mem::take(&mut effects.snapshot_forced) {
             output.snapshot_forced = true;
             self.decisions.push(Decision::LogReleased);

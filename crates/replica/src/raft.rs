@@ -27,6 +27,7 @@ use crate::leases::{LeaseKeeper, RemainingTimes};
 use crate::limits::UNSYNCED_BYTES_MAX;
 use crate::proposals::{InDoubt, NotExecuted};
 use crate::reads::Reads;
+use crate::restore::OwedJump;
 use crate::shared::{Decision, SharedReplica, Work};
 use crate::stalls::{Stalls, Stuck};
 use crate::{Answer, Confirmed, Renewed, ReplicaConfig};
@@ -113,6 +114,8 @@ pub struct Raft<W> {
     /// The index of the last snapshot that replaced the log. Configuration changes that the state machine reports up to
     /// this index are obsolete.
     restored_index: LogIndex,
+    /// Set until the first request of a restored cluster is committed.
+    owed_jump: Option<OwedJump>,
     /// The committed entries that the state machine has yet to apply, as of the last step.
     unapplied_bytes: usize,
     /// This member has asked for any successor, because it stops or cannot serve. It does not want to lead.
@@ -148,6 +151,7 @@ impl<W> Raft<W> {
             leading_term: None,
             ticks_as_leader: 0,
             restored_index: LogIndex::default(),
+            owed_jump: None,
             unapplied_bytes: 0,
             is_retiring: false,
             is_stopped: false,
@@ -237,6 +241,7 @@ impl<W> Raft<W> {
             made_progress = true;
         }
         while let Some(entry) = self.consensus.next_committed() {
+            self.owed_jump.take_if(|_| entry.kind == raftpb::EntryType::EntryNormal && !entry.data.is_empty());
             self.work.push(Work::Apply(entry));
             made_progress = true;
         }
@@ -247,6 +252,7 @@ impl<W> Raft<W> {
     fn queue_write(&mut self, persist: Persist, shared: &SharedReplica<W>) {
         if let Some(position) = &persist.snapshot {
             self.restored_index = position.index;
+            self.owed_jump = None;
             // The snapshot may contain this member's proposals, whose entries it will never apply. They must not be
             // taken for lost and proposed again.
             shared.waiters().forget_terms();
@@ -396,6 +402,9 @@ impl<W> Raft<W> {
             let lease_grace = extensions.after_election(self.consensus.may_succeed_hasty_leader());
             self.work.push(leading_term.map_or(Work::StepDown, |term| Work::BecomeLeader { term, lease_grace }));
             self.track_logged_writes(shared);
+            if let Some(owed) = self.owed_jump.filter(|_| leading_term.is_some()) {
+                self.consensus.propose_first_jump(owed.request(now));
+            }
         }
 
         self.leader_contact = self.leader_contact.next(now, &self.consensus, self.config.election_timeout);
@@ -513,6 +522,15 @@ impl<W> Raft<W> {
         for _ in 0..ticks {
             self.consensus.tick_timers();
         }
+    }
+
+    /// Makes this member begin with the jump if it becomes the first leader of its restored cluster. Call it at startup.
+    pub fn owe_jump(&mut self, owed: OwedJump) {
+        self.owed_jump = Some(owed);
+    }
+
+    pub fn owes_jump(&self) -> bool {
+        self.owed_jump.is_some()
     }
 
     /// Starts an election at once if this member is the only voter.

@@ -17,6 +17,8 @@
 //!    an incomplete restore.
 //! 5. At its first start, the member checks that log and database belong together (`restart` in `kvorum-node`), and
 //!    computes the name of its history from the data (`consensus/history.rs` there). The founders then elect a leader.
+//! 6. The leader's first request is the revision jump ([`kvorum_store::Gaps`]). A member serves only after it has
+//!    published its client URLs through the log, and so after the jump.
 //!
 //! The founders agree on their ids without talking to each other. As in a new cluster, a member id is a hash of the
 //! member's peer URLs and `--initial-cluster-token`, and the cluster id is a hash of all founders' ids. So a restore
@@ -34,12 +36,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_api::etcdserverpb::RevisionJumpRequest;
 use kvorum_api::raftpb::ConfState;
 use kvorum_api::{HardState, LogIndex, Position, Term};
+use kvorum_base::clock::{MemberTime, microseconds};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::snap::SnapError;
 use kvorum_disk::wal::{WalOpenError, WalSnapshot};
-use kvorum_disk::{DiskError, FileSystem, SnapDirectory, SnapshotFile, Wal, WalMetadata, WalOptions};
+use kvorum_disk::{
+    DiskError, FileSystem, Marker, MemberFiles, SnapDirectory, SnapshotFile, Stored, Wal, WalMetadata, WalOptions,
+};
 use kvorum_node::bootstrap::{BOOTSTRAP_TERM, BootstrapMember, bootstrap_entries};
 use kvorum_node::{Consensus, conf_state};
 use kvorum_store::keyspace::meta;
@@ -58,13 +64,82 @@ pub enum WriteLogError {
     SnapshotFile(#[from] SnapError),
 }
 
-/// Keeps the term from falling across a restore that has raised the revision, whichever tool made it. Call it at a
-/// start. Such a restore is meant for clients that keep running, and Patroni rejects a lower term from a known cluster.
+/// What a restore has decided about the revisions of the new cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Revisions {
+    /// The first leader skips the revisions of earlier histories, of which `known` is the highest that is known.
+    Jump { known: i64 },
+    /// The operator has chosen the revision, with `--keep-revisions` or `--bump-revision`.
+    Exact,
+}
+
+impl Revisions {
+    const EXACT_TEXT: &str = "exact";
+
+    pub fn write(self, files: &MemberFiles) -> Result<(), DiskError> {
+        let text = match self {
+            Self::Jump { known } => known.to_string(),
+            Self::Exact => Self::EXACT_TEXT.to_owned(),
+        };
+        files.write(Marker::RestoredRevisions, text.as_bytes())
+    }
+
+    /// `None` unless `kvorumutl` has restored these files. A damaged file asks for the jump, which is always safe.
+    pub fn read(files: &MemberFiles) -> Result<Option<Self>, DiskError> {
+        let parse = |bytes: Vec<u8>| match String::from_utf8(bytes).ok()?.as_str() {
+            Self::EXACT_TEXT => Some(Self::Exact),
+            number => number.parse().ok().map(|known| Self::Jump { known }),
+        };
+        Ok(match files.read(Marker::RestoredRevisions)?.parsed(parse) {
+            Stored::Missing => None,
+            Stored::Damaged => Some(Self::Jump { known: 0 }),
+            Stored::Intact(revisions) => Some(revisions),
+        })
+    }
+}
+
+/// The revision jump with which a restored cluster must begin.
+#[derive(Clone, Copy, Debug)]
+pub struct OwedJump {
+    known_revision: i64,
+    /// The wall clock at [`MemberTime::START`].
+    started_since_epoch: Duration,
+}
+
+impl OwedJump {
+    /// The jump that a starting member owes; `None` unless it was restored, and its cluster has not served yet.
+    ///
+    /// Without `revisions`, `etcdutl` may have restored the member. Only a restore gives a cluster data before it
+    /// serves.
+    pub fn at_start(revisions: Option<Revisions>, store: &Reader, since_epoch: Duration) -> Option<Self> {
+        let known_revision = match revisions {
+            _ if has_served(&store.members()) => return None,
+            Some(Revisions::Jump { known }) => known,
+            None if store.revision() > 1 && !store.is_revision_raised() => 0,
+            Some(Revisions::Exact) | None => return None,
+        };
+        Some(Self { known_revision, started_since_epoch: since_epoch })
+    }
+
+    pub(crate) fn request(self, now: MemberTime) -> RevisionJumpRequest {
+        let unix_microseconds = microseconds(self.started_since_epoch + (now - MemberTime::START));
+        RevisionJumpRequest { unix_microseconds, known_revision: self.known_revision, doubtful_revisions: 0 }
+    }
+}
+
+/// Whether a member may have served clients since the cluster was founded or restored. A restore erases the client URLs
+/// and the removed members.
+pub fn has_served(membership: &Membership) -> bool {
+    membership.members.values().any(Member::has_started) || !membership.removed.is_empty()
+}
+
+/// Keeps the term from falling across a restore that raises the revision, whichever tool made it. Call it at a start.
+/// Such a restore is meant for clients that keep running, and Patroni rejects a lower term from a known cluster.
 ///
 /// The old cluster's last term is unknown, but no cluster begins a term in every microsecond.
-pub fn keep_term_rising(consensus: &mut Consensus, store: &Reader, since_epoch: Duration) {
-    if consensus.last_position().term == BOOTSTRAP_TERM && store.is_revision_raised() {
-        consensus.lead_only_after(Term(since_epoch.as_micros() as u64));
+pub fn keep_term_rising(consensus: &mut Consensus, store: &Reader, owes_jump: bool, since_epoch: Duration) {
+    if consensus.last_position().term == BOOTSTRAP_TERM && (owes_jump || store.is_revision_raised()) {
+        consensus.lead_only_after(Term(microseconds(since_epoch)));
     }
 }
 

@@ -5,6 +5,7 @@
 //! alarm, permissions, then the request itself; the quota is checked after the request was applied.
 
 pub(crate) mod changes;
+mod jump;
 
 use std::sync::Arc;
 
@@ -90,6 +91,8 @@ pub struct Effects {
     /// The cluster version was lowered: take a snapshot now, so that the log from which a downgraded member starts
     /// contains no entry of the newer version.
     pub snapshot_forced: bool,
+    /// The revision has jumped: take a snapshot now, so that etcd, which cannot apply that entry, can start on the log.
+    pub revision_jumped: bool,
     /// An entry has set a member's name and client URLs. Configuration changes do not set this flag, because they go
     /// through `Writer::apply_member_change`.
     pub membership_changed: bool,
@@ -417,6 +420,10 @@ impl Writer {
         }
         if request.downgrade_version_test.is_some() {
             // Only etcd's own tests put this request into logs. Applying it changes nothing.
+            return Ok(Reply::Empty);
+        }
+        if let Some(jump) = &request.revision_jump {
+            self.jump(jump, effects);
             return Ok(Reply::Empty);
         }
 

@@ -12,6 +12,7 @@
 //!
 //! - `check` validates a request before it is proposed, `apply` applies it, and `reply` encodes the response.
 //! - `kv` has the keys and their revisions. `lease`, `auth`, `member` and `alarm` have the rest of the state.
+//! - `gaps` has the revisions that were skipped after a restore.
 //! - `keyspace` has one file for each kind of stored record.
 //! - `open` builds the index from a database, in jobs that its caller may give to threads.
 //! - `watch` is the registry of one group of watchers.
@@ -34,6 +35,7 @@ pub mod watch;
 mod alarm;
 mod decode;
 mod error;
+mod gaps;
 mod kv;
 mod lease;
 mod open;
@@ -59,6 +61,7 @@ pub use decode::{
 };
 pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError, RecordError};
 pub use event::{Event, EventBatch, EventKind, Events, OmittedDeletions, Previous};
+pub use gaps::Gaps;
 pub use keyspace::membership_v2::membership_v2_json;
 pub use kv::change_counts::Census;
 pub use kv::compaction::{CompactionStep, HashJob};
@@ -80,7 +83,7 @@ pub use lease::{LeaseInfo, LeaseRules};
 pub use member::{Downgrade, Member, MemberChange, MemberChangeError, Membership, members_from_json, members_to_json};
 pub use open::{
     Job, Received, Restored, RestoredLease, StoreConfig, StoredIndex, StoredRevisions, Workers, has_client_data,
-    membership_of, open, open_with, read_auth,
+    membership_of, open, open_with, read_auth, uncompacted_gap_end,
 };
 pub use operations::OperationCounts;
 pub use reader::lock_keys::LockKey;

@@ -20,6 +20,7 @@ use crate::apply::{Pauses, Writer};
 use crate::auth::AuthState;
 use crate::backend::{Backend, BackendError, Bucket, ReadTransaction};
 use crate::error::OpenError;
+use crate::gaps::Gaps;
 use crate::keyspace::{alarm, auth, cluster, lease, members, meta};
 use crate::kv::compaction::Compactions;
 use crate::kv::hash::FinishedHashes;
@@ -118,6 +119,7 @@ pub fn open_with(
     let compactions = loaded.compactions(&shared, 0);
     let applied = loaded.applied();
     let storage_version = loaded.meta.storage_version.clone();
+    let is_newly_bumped = loaded.is_newly_bumped();
     shared.publish_purged_revision(loaded.meta.compact_revision());
     let restored = loaded.install(&shared, shared.index.write(), shared.leases.write());
 
@@ -137,6 +139,9 @@ pub fn open_with(
     };
 
     begin_auth(&mut writer);
+    if is_newly_bumped {
+        writer.remove_older_empty_records();
+    }
     let reader = writer.reader();
     Ok((writer, reader, restored))
 }
@@ -201,6 +206,7 @@ impl Writer {
 
         let compactions = loaded.compactions(&self.shared, self.compactions.epoch() + 1);
         let storage_version = loaded.meta.storage_version.clone();
+        let is_newly_bumped = loaded.is_newly_bumped();
         let shared = self.shared.clone();
         let mut index = shared.index.write();
         loaded.switch_backend(&shared, switch)?;
@@ -221,6 +227,9 @@ impl Writer {
         self.taken = applied;
         self.size_in_use_bytes = shared.backend.size_in_use_bytes();
         begin_auth(self);
+        if is_newly_bumped {
+            self.remove_older_empty_records();
+        }
         self.record_replacement();
         Ok(restored)
     }
@@ -293,7 +302,7 @@ impl Loaded {
         let StoredIndex { mut index, last_revision } = stored;
         let leases = read_leases(backend, config.lease_ttl_seconds_min)?;
         // The store's revision can be above the last stored revision, if a compaction has removed the newest records.
-        let revision = last_revision.max(meta.compact_revision()).max(FIRST_REVISION);
+        let revision = last_revision.max(meta.compact_revision()).max(meta.gaps.last_end().unwrap_or(FIRST_REVISION));
 
         // Attach the keys to their leases. A stored key may name a lease that does not exist, and then has no lease.
         let mut lease_table = Leases::default();
@@ -317,6 +326,12 @@ impl Loaded {
 
     fn applied(&self) -> Position {
         Position { index: self.meta.consistent_index, term: self.meta.consistent_term }
+    }
+
+    /// Whether the compaction that `snapshot restore --bump-revision` has scheduled is unfinished.
+    fn is_newly_bumped(&self) -> bool {
+        let newest = self.index.empty_records.iter().copied().max();
+        newest > self.meta.finished_compaction && newest <= self.meta.scheduled_compaction
     }
 
     fn compactions(&self, shared: &Arc<SharedStore>, epoch: u64) -> Compactions {
@@ -369,6 +384,7 @@ impl Loaded {
         *shared.membership.write() = Arc::clone(&membership);
         shared.change_auth(|auth| *auth = self.auth);
         *shared.hashes.write() = FinishedHashes::default();
+        shared.gaps.write().clone_from(&self.meta.gaps);
 
         shared.publish_compact_revision(self.meta.compact_revision());
         shared.publish_revision(self.revision);
@@ -396,6 +412,7 @@ struct Meta {
     scheduled_compaction: Option<i64>,
     finished_compaction: Option<i64>,
     storage_version: Option<String>,
+    gaps: Gaps,
 }
 
 impl Meta {
@@ -409,6 +426,13 @@ impl Meta {
     }
 }
 
+/// The end of the last gap in a database's revisions, unless a compaction has passed it. etcd knows no gaps, so it may
+/// serve the database only after such a compaction.
+pub fn uncompacted_gap_end(backend: &dyn Backend) -> Result<Option<i64>, OpenError> {
+    let meta = read_meta(backend)?;
+    Ok(meta.gaps.last_end().filter(|end| *end > meta.compact_revision()))
+}
+
 fn read_meta(backend: &dyn Backend) -> Result<Meta, OpenError> {
     let mut found = Meta::default();
     read_bucket(backend, Bucket::Meta, &mut |key, value| {
@@ -418,6 +442,7 @@ fn read_meta(backend: &dyn Backend) -> Result<Meta, OpenError> {
             meta::CONF_STATE => found.conf_state = Some(value.to_vec()),
             meta::SCHEDULED_COMPACTION => found.scheduled_compaction = Some(meta::parse_compaction(value)?),
             meta::FINISHED_COMPACTION => found.finished_compaction = Some(meta::parse_compaction(value)?),
+            meta::REVISION_GAPS => found.gaps = meta::parse_gaps(value)?,
             meta::STORAGE_VERSION => {
                 found.storage_version = Some(str::from_utf8(value)?.to_owned());
             }

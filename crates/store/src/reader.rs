@@ -14,6 +14,7 @@ use crate::auth::{Access, AuthState, Caller};
 use crate::backend::BackendError;
 use crate::error::{HistoryError, ReadError};
 use crate::event::{Event, checked_key_of};
+use crate::gaps::Gaps;
 use crate::kv::change_counts::Census;
 use crate::kv::folder::{Folder, FolderQuery, list_folder};
 use crate::kv::hash::{FinishedHash, HashKv, hash_all, hash_kv, visit_revisions};
@@ -99,9 +100,20 @@ impl Reader {
         self.shared.revision()
     }
 
-    /// Whether a restore has raised the revision, and nothing was written since.
+    /// Whether a restore with `--bump-revision` has raised the revision, and nothing was written since.
     pub fn is_revision_raised(&self) -> bool {
-        self.shared.index.read().empty_records.contains(&self.revision())
+        let revision = self.revision();
+        self.compact_revision() == revision && self.shared.index.read().empty_records.contains(&revision)
+    }
+
+    /// The revisions that were skipped when a new history began.
+    pub fn gaps(&self) -> Gaps {
+        self.shared.gaps.read().clone()
+    }
+
+    /// The number of revisions since the latest compaction.
+    pub fn kept_revisions(&self) -> u64 {
+        self.shared.gaps.read().count(self.compact_revision().max(0), self.revision())
     }
 
     /// The revision of the latest compaction; -1 if the store was never compacted.

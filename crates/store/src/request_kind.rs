@@ -43,6 +43,7 @@ kinds! {
     ClusterMemberAttrSet = cluster_member_attr_set,
     DowngradeInfoSet = downgrade_info_set,
     DowngradeVersionTest = downgrade_version_test,
+    RevisionJump = revision_jump,
     Range = range,
     Put = put,
     DeleteRange = delete_range,

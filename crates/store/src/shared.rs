@@ -15,6 +15,7 @@ use crate::alarm::Alarms;
 use crate::auth::AuthState;
 use crate::backend::{Backend, BackendError};
 use crate::error::ReadError;
+use crate::gaps::Gaps;
 use crate::kv::hash::FinishedHashes;
 use crate::kv::index::Index;
 use crate::kv::overlay::{Overlay, RecordOverlay};
@@ -38,6 +39,7 @@ pub(crate) struct SharedStore {
     auth: RwLock<Arc<AuthState>>,
     /// 0 while authentication is disabled; otherwise a number that changes whenever users, roles or permissions change.
     auth_generation: AtomicU64,
+    pub(crate) gaps: RwLock<Gaps>,
     pub(crate) hashes: RwLock<FinishedHashes>,
     pub(crate) pins: Mutex<Pins>,
     pub(crate) operations: OperationTotals,
@@ -141,6 +143,7 @@ impl SharedStore {
             membership: RwLock::default(),
             auth: RwLock::default(),
             auth_generation: AtomicU64::new(0),
+            gaps: RwLock::default(),
             hashes: RwLock::default(),
             pins: Mutex::default(),
             operations: OperationTotals::default(),
@@ -187,6 +190,11 @@ impl SharedStore {
 
     pub(crate) fn publish_compact_revision(&self, revision: i64) {
         self.compact_revision.store(revision, Ordering::Release);
+    }
+
+    /// Whether a read at `revision` fails as compacted: it is below the compact revision, or was skipped.
+    pub(crate) fn is_unreadable(&self, revision: i64) -> bool {
+        revision < self.compact_revision() || self.gaps.read().end_of(revision).is_some()
     }
 
     /// The compact revision as a reader with this pin sees it: while the pin is valid, compactions above it do not

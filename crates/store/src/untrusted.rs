@@ -20,6 +20,8 @@ pub enum UntrustedEntry {
     UnknownMember(MemberId),
     #[error("it contains no known request")]
     UnknownRequest,
+    #[error("it is a revision jump, which only a leader makes")]
+    RevisionJump,
 }
 
 /// Checks that every member can apply the entry.
@@ -35,6 +37,9 @@ pub fn check_untrusted(data: &Bytes, membership: &Membership) -> Result<(), Untr
         if !membership.members.contains_key(&id) && !membership.removed.contains(&id) {
             return Err(UntrustedEntry::UnknownMember(id));
         }
+    }
+    if request.revision_jump.is_some() {
+        return Err(UntrustedEntry::RevisionJump);
     }
     if RequestKind::of(&request).is_none() {
         return Err(UntrustedEntry::UnknownRequest);
@@ -63,6 +68,7 @@ mod tests {
             let set = ClusterVersionSetRequest { ver: version.to_owned() };
             assert!(check(InternalRaftRequest { cluster_version_set: Some(set), ..put() }).is_err(), "{version}");
         }
+        assert!(check(InternalRaftRequest { revision_jump: Some(Default::default()), ..put() }).is_err());
         let stranger = ClusterMemberAttrSetRequest { member_id: 7, ..ClusterMemberAttrSetRequest::default() };
         assert!(check(InternalRaftRequest { cluster_member_attr_set: Some(stranger), ..put() }).is_err());
         assert!(check_untrusted(&Bytes::from_static(&[0xff; 4]), &Membership::default()).is_err());

@@ -90,4 +90,7 @@ pub trait HistorySource {
     fn keeping(&self, revision: i64) -> Rc<dyn HistorySource>;
 
     fn record_progress(&self);
+
+    /// If the store has skipped `revision` when it began a new history, the revision at which it has continued.
+    fn gap_end(&self, revision: i64) -> Option<i64>;
 }

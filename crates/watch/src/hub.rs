@@ -52,7 +52,7 @@ impl Drop for PanicGuard<'_> {
 pub struct WatchHub {
     pub(super) inner: Rc<Inner>,
     shared: Arc<PublisherShared>,
-    history: Rc<dyn HistorySource>,
+    pub(super) history: Rc<dyn HistorySource>,
     /// Whether an outbox held anything at the last [`Self::limit_unread_bytes`]. Idle streams need no visit.
     had_unread_bytes: Cell<bool>,
 }

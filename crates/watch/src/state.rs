@@ -731,10 +731,15 @@ impl HubState {
             hint = "delete many large values in several requests, or watch with fragment or without prev_kv",
             "canceled a watch as compacted, because its events of one revision exceed 2 GiB"
         );
-        let alone = self.groups.insert(Group { position: revision, ..Group::default() });
+        self.cancel_as_compacted(watcher, revision + 1);
+    }
+
+    /// Cancels a watcher that begins below `compact_revision`, as if a compaction had reached that revision.
+    pub(super) fn cancel_as_compacted(&mut self, watcher: u32, compact_revision: i64) {
+        let alone = self.groups.insert(Group { position: compact_revision - 1, ..Group::default() });
         let watch = self.take(watcher);
         self.insert_into_group(watch, alone);
-        self.cancel_compacted(alone, revision + 1);
+        self.cancel_compacted(alone, compact_revision);
     }
 
     /// Ends the streams of all watchers of a group, because their history cannot be read. Clients will reconnect and

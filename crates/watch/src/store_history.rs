@@ -85,6 +85,10 @@ impl HistorySource for StoreHistory {
     fn record_progress(&self) {
         self.0.record_progress();
     }
+
+    fn gap_end(&self, revision: i64) -> Option<i64> {
+        self.0.gaps().end_of(revision).map(|end| end.max(self.0.compact_revision()))
+    }
 }
 
 fn previous_value(reader: &Reader, request: &PreviousRequest) -> Result<Option<KvBytes>, HistoryFailure> {

@@ -249,7 +249,11 @@ impl OpenStream<'_> {
                     watch,
                     waits: waits_until.is_some(),
                 });
-                self.waiting.borrow_mut().extend(waits_until.map(|at| (at, watcher)));
+                match self.hub.history.gap_end(request.start_revision) {
+                    // The client's revision is one of a lost history, whose events would differ from this store's.
+                    Some(end) => state.cancel_as_compacted(watcher, end),
+                    None => self.waiting.borrow_mut().extend(waits_until.map(|at| (at, watcher))),
+                }
             }
         }
     }

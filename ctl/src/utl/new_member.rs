@@ -24,7 +24,7 @@ use kvorum_disk::{
     DiskError, FileSystem, Generation, Marker, MemberFiles, OpenMode, RealFileSystem, WalMetadata,
     create_durable_directories,
 };
-use kvorum_replica::restore::NewCluster;
+use kvorum_replica::restore::{NewCluster, Revisions};
 use kvorum_store::keyspace::meta;
 use kvorum_store::{Bucket, Member, Operation, Revision};
 
@@ -86,12 +86,14 @@ impl NewMember {
     }
 
     /// Completes the temporary directories around the imported database `generation`: puts the new cluster's members
-    /// into the database, and writes `origin`, the log and the snapshot file. Everything is durable afterwards.
+    /// into the database, and writes `origin`, `revisions`, the log and the snapshot file. Everything is durable
+    /// afterwards.
     pub(super) fn complete(
         &self,
         generation: Generation,
         paths: &MemberPaths,
         origin: OriginMark,
+        revisions: Revisions,
     ) -> Result<(), Failure> {
         let cluster = NewCluster { founders: &self.initial_members };
         cluster.rewrite_database(&generation).map_err(|error| to_failure(&error))?;
@@ -101,8 +103,11 @@ impl NewMember {
         let synced = RealFileSystem.open(&database, OpenMode::ReadWrite).and_then(|file| file.sync_all());
         synced.map_err(|cause| to_failure(&DiskError::new("sync", &database, cause)))?;
         sync_name(&RealFileSystem, &database).map_err(|error| to_failure(&error))?;
+
+        let files = MemberFiles::real(paths.clone());
+        revisions.write(&files).map_err(|error| to_failure(&error))?;
         if matches!(origin, OriginMark::Restored { timeline: Some(_), .. }) {
-            MemberFiles::real(paths.clone()).write(Marker::Archived, &[]).map_err(|error| to_failure(&error))?;
+            files.write(Marker::Archived, &[]).map_err(|error| to_failure(&error))?;
         }
         origin.write(&paths.member).map_err(|error| to_failure(&error))?;
 

@@ -11,12 +11,13 @@ use kvorum_disk::bolt::{BoltError, snapshot};
 use kvorum_disk::database_file::{self, DatabaseFile, DatabaseFileError};
 use kvorum_disk::directory::MemberPaths;
 use kvorum_disk::lmdb::{ExchangeError, LmdbOptions, import};
+use kvorum_replica::restore::Revisions;
 use kvorum_store::CommitBatch;
 
 use super::new_member::{
     self, CLUSTER_TOKEN, DATA_DIRECTORY, INITIAL_CLUSTER, NAME, NewMember, PEER_URLS, WAL_DIRECTORY,
 };
-use super::restore_archive::{self, KEEP_REVISIONS, TO_SNAPSHOT};
+use super::restore_archive::{self, TO_SNAPSHOT};
 use super::{log_info, refuse_pipe, replay, to_failure};
 use crate::archive::{ARCHIVE, AT, IDENTITY, INSTANCE_CREDENTIALS, TIMELINE};
 use crate::command::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, Flag, Parsed};
@@ -26,7 +27,9 @@ const SKIP_HASH: Flag =
 const MAP_SIZE: Flag =
     Flag::count("initial-memory-map-size", "accepted for etcdutl's sake; has no effect").or("10737418240");
 const BUMP_REVISION: Flag =
-    Flag::count("bump-revision", "raise the revision by this much, above what clients have seen").or("0");
+    Flag::count("bump-revision", "raise the revision by exactly this much, instead of above all earlier ones").or("0");
+const KEEP_REVISIONS: Flag =
+    Flag::switch("keep-revisions", "continue at the backup's revision, as etcd does; resumed watches can miss events");
 const MARK_COMPACTED: Flag = Flag::switch(
     "mark-compacted",
     "remove the history up to the new revision; needed with --bump-revision, and only then",
@@ -53,19 +56,19 @@ pub(super) const FLAGS: &[Flag] = &[
 ];
 
 pub(super) fn restore(parsed: &Parsed) -> Result<String, Failure> {
+    let bump = chosen_bump(parsed)?;
+    let mark_compacted = parsed.is_set(&MARK_COMPACTED);
     if parsed.is_given(&ARCHIVE) {
-        return restore_archive::restore(parsed, chosen_bump(parsed)?);
+        return restore_archive::restore(parsed, bump, mark_compacted);
     }
-    let for_archives = [AT, TIMELINE, IDENTITY, INSTANCE_CREDENTIALS, KEEP_REVISIONS, TO_SNAPSHOT];
+    let for_archives = [AT, TIMELINE, IDENTITY, INSTANCE_CREDENTIALS, TO_SNAPSHOT];
     if let Some(flag) = for_archives.iter().find(|flag| parsed.is_given(flag)) {
         return Err(Failure::usage(format!("--{} needs --archive", flag.name)));
     }
     let [file] = &parsed.operands[..] else {
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, "snapshot restore requires exactly one argument"));
     };
-    let bump = parsed.count(&BUMP_REVISION);
-    let mark_compacted = parsed.is_set(&MARK_COMPACTED);
-    if (bump > 0) != mark_compacted {
+    if (bump > Some(0)) != mark_compacted {
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, "--mark-compacted required if --revision-bump > 0"));
     }
     let member = NewMember::read(parsed)?;
@@ -88,13 +91,15 @@ pub(super) fn restore(parsed: &Parsed) -> Result<String, Failure> {
     Ok(String::new())
 }
 
-/// The amount by which a restore from an archive raises the revision: 0 if the flags ask to keep the revisions, and
-/// `None` if they leave the choice to the restore. A raised revision is always marked as compacted.
+/// The amount by which the flags raise the revision: 0 if they ask to keep the revisions, and `None` if they leave the
+/// choice to the new cluster. A revision that the flags raise is always marked as compacted.
 fn chosen_bump(parsed: &Parsed) -> Result<Option<u64>, Failure> {
     let bump = parsed.is_given(&BUMP_REVISION).then(|| parsed.count(&BUMP_REVISION));
-    let marks = parsed.is_set(&MARK_COMPACTED);
-    let keeps = parsed.is_set(&KEEP_REVISIONS) || bump == Some(0) || (parsed.is_given(&MARK_COMPACTED) && !marks);
-    if keeps && (marks || bump > Some(0)) {
+    let marks = parsed.is_given(&MARK_COMPACTED).then(|| parsed.is_set(&MARK_COMPACTED));
+    let keeps = parsed.is_set(&KEEP_REVISIONS);
+    // For a file, the caller reports contradictions between etcdutl's flags in etcdutl's words.
+    let contradicts = parsed.is_given(&ARCHIVE) && bump.zip(marks).is_some_and(|(bump, marks)| (bump > 0) != marks);
+    if contradicts || (keeps && (marks == Some(true) || bump > Some(0))) {
         let text = "use either --keep-revisions, or --bump-revision above 0, which also marks history as compacted";
         return Err(Failure::usage(text));
     }
@@ -137,12 +142,13 @@ fn open_snapshot(file: &Path, skip_hash: bool) -> Result<DatabaseFile, Failure> 
 /// Writes the new member's files to `paths`: imports `database` into LMDB, applies the log entries that it lacks
 /// (`entries`), and adds the new cluster's members and log.
 ///
-/// `bump` is added to the revision, which is then marked as compacted; 0 keeps the revision.
+/// `bump` is added to the revision, which is then marked as compacted; 0 keeps the revision. Without it, the new
+/// cluster begins with a revision jump.
 fn build(
     member: &NewMember,
     database: &DatabaseFile,
     entries: &[Entry],
-    bump: u64,
+    bump: Option<u64>,
     paths: &MemberPaths,
 ) -> Result<(), Failure> {
     let generation = import(database.records(), &paths.backend(), LmdbOptions::default()).map_err(|error| {
@@ -156,7 +162,7 @@ fn build(
     let mut latest = 0;
     let read = generation.read(&mut |transaction| transaction.last_revision().map(|last| latest = last));
     read.map_err(|error| to_failure(&error))?;
-    if bump > 0 {
+    if let Some(bump @ 1..) = bump {
         let bumped = new_member::add_to_revision(latest, bump)?;
         log_info(
             "bumping latest revision",
@@ -166,5 +172,6 @@ fn build(
         generation.commit(&CommitBatch { sequence: 1, operations }).map_err(|error| to_failure(&error))?;
         log_info("marking revision compacted", &[("revision", bumped.to_string())]);
     }
-    member.complete(generation, paths, OriginMark::Restored { timeline: None, revision: latest })
+    let revisions = if bump.is_some() { Revisions::Exact } else { Revisions::Jump { known: 0 } };
+    member.complete(generation, paths, OriginMark::Restored { timeline: None, revision: latest }, revisions)
 }

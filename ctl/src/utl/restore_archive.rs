@@ -10,6 +10,7 @@ use kvorum_base::{golang, ids, units};
 use kvorum_disk::directory::{INCOMPLETE_SUFFIX, StagedMember};
 use kvorum_disk::file::sync_name;
 use kvorum_disk::{Generation, RealFileSystem};
+use kvorum_replica::restore::Revisions;
 use serde_json::json;
 
 use self::writer::Writer;
@@ -21,17 +22,15 @@ use crate::command::{EXIT_ERROR, Failure, Flag, Parsed};
 use crate::progress::Progress;
 use crate::runtime::block_on;
 
-pub(super) const KEEP_REVISIONS: Flag =
-    Flag::switch("keep-revisions", "with --archive: neither raise the revision nor mark history as compacted");
 pub(super) const TO_SNAPSHOT: Flag =
     Flag::text("to-snapshot", "with --archive: write this snapshot file, for etcdutl too, and no data directory");
 
-/// The new revision is a multiple of this, and at least this far above the archive's highest: clients may have seen
-/// revisions that never reached the archive. A multiple stays the same while the archive grows.
+/// A revision that is raised here is a multiple of this, and at least this far above the archive's highest: clients may
+/// have seen revisions that never reached the archive. A multiple stays the same while the archive grows.
 const REVISION_MARGIN: i64 = 1_000_000_000;
 
 /// `bump` is what the command line says to add to the revision.
-pub(super) fn restore(parsed: &Parsed, bump: Option<u64>) -> Result<String, Failure> {
+pub(super) fn restore(parsed: &Parsed, bump: Option<u64>, mark_compacted: bool) -> Result<String, Failure> {
     if !parsed.operands.is_empty() {
         let detail = "Put a time that contains a space in quotes.";
         return Err(Failure::usage("snapshot restore takes either a file or --archive").with_detail(detail));
@@ -47,11 +46,17 @@ pub(super) fn restore(parsed: &Parsed, bump: Option<u64>) -> Result<String, Fail
     let wanted = Wanted::read(parsed, &AT, &TIMELINE)?;
     block_on(async {
         let point = source.choose_to_restore(&wanted).await?;
-        let revision = match bump {
-            Some(bump) => new_member::add_to_revision(point.revision, bump)?,
-            None => raised_revision(&source).await?,
+        let (revision, revisions) = match bump {
+            Some(bump) => (new_member::add_to_revision(point.revision, bump)?, Revisions::Exact),
+            // A snapshot file may be restored for etcd, which makes no revision jump.
+            None if mark_compacted || member.is_none() => (raised_revision(&source).await?, Revisions::Exact),
+            None => {
+                // The highest revision matters only with a wrong clock, so a damaged timeline must not stop the restore.
+                let known = source.archive.highest_revision().await.unwrap_or(point.revision);
+                (point.revision, Revisions::Jump { known })
+            }
         };
-        let restore = Restore { source: &source, point, revision };
+        let restore = Restore { source: &source, point, revision, revisions };
         let target = member.as_ref().map_or(file, |member| &member.data).display().to_string();
         let cluster_id = match member {
             Some(member) => Some(restore.write_member(member).await?),
@@ -85,6 +90,7 @@ struct Restore<'a> {
     point: Point,
     /// That of the restored data.
     revision: i64,
+    revisions: Revisions,
 }
 
 impl Restore<'_> {
@@ -99,7 +105,8 @@ impl Restore<'_> {
         let paths = staged.paths().clone();
         let staged = Unfinished::new(staged)?;
         let generation = self.write_database(&paths.backend()).await?;
-        member.complete(generation, &paths, OriginMark::Restored { timeline: Some(timeline), revision })?;
+        let origin = OriginMark::Restored { timeline: Some(timeline), revision };
+        member.complete(generation, &paths, origin, self.revisions)?;
         staged.finish(StagedMember::finish).map_err(|error| to_failure(&error))?;
         Ok(member.cluster_id)
     }
@@ -154,10 +161,10 @@ impl Restore<'_> {
     /// They give the same data and revisions again.
     fn arguments(&self) -> String {
         let point = archive::arguments(&self.point);
-        if self.bump() > 0 {
-            format!("{point} --bump-revision {}", self.bump())
-        } else {
-            format!("{point} --keep-revisions")
+        match self.revisions {
+            Revisions::Jump { .. } => point,
+            Revisions::Exact if self.bump() > 0 => format!("{point} --bump-revision {}", self.bump()),
+            Revisions::Exact => format!("{point} --keep-revisions"),
         }
     }
 
@@ -177,7 +184,7 @@ impl Restore<'_> {
 
     fn json(&self, cluster_id: Option<u64>) -> String {
         let mut json = archive::point_json(&self.point);
-        json["newRevision"] = json!(self.revision);
+        json["newRevision"] = json!((self.revisions == Revisions::Exact).then_some(self.revision));
         json["clusterId"] = json!(cluster_id.map(ids::to_hex));
         json["arguments"] = json!(self.arguments().split(' ').collect::<Vec<_>>());
         format!("{json}\n")

@@ -77,8 +77,7 @@ fn salvage(database: &Generation, target: &Path) -> Result<String, Failure> {
 
     Ok(format!(
         "Saved the intact records at {}, as of log entry {}. Later entries of the log are not included.\n\
-         Restore the file with `kvorumutl snapshot restore`, with --bump-revision 1000000000 --mark-compacted, and \
-         check users and roles before clients connect.\n",
+         Restore the file with `kvorumutl snapshot restore`, and check users and roles before clients connect.\n",
         target.display(),
         exported.consistent_index
     ))

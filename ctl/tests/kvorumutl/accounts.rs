@@ -116,7 +116,10 @@ fn restore(implementation: &Implementation, file: &Path) -> Member {
     let peer_url = member.peer_url().to_owned();
     let cluster = format!("default={peer_url}");
     let arguments = ["snapshot", "restore", text(file), "--data-dir", text(&data), "--initial-cluster", &cluster];
-    succeed(&implementation.tool, &[&arguments[..], &["--initial-advertise-peer-urls", &peer_url]].concat());
+    succeed(
+        &implementation.tool,
+        &[&arguments[..], &["--initial-advertise-peer-urls", &peer_url, "--bump-revision=0"]].concat(),
+    );
     member.restart().expect("the restored member must start");
     member
 }

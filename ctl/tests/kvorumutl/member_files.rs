@@ -30,7 +30,7 @@ async fn a_dead_members_database_serves_as_a_backup() {
     let own = data.join("member/backend.1/data.mdb");
     let as_in_etcd = data.join("member/snap/db");
     let restore = |file: &Path, data: &Path, flag| {
-        run(kvorumutl(), &["snapshot", "restore", text(file), "--data-dir", text(data), flag])
+        run(kvorumutl(), &["snapshot", "restore", text(file), "--data-dir", text(data), "--keep-revisions", flag])
     };
     let refusal = |file: &Path, flag| {
         let output = restore(file, &folder.join("refused"), flag);
@@ -134,7 +134,7 @@ async fn writes_that_are_only_in_the_log_are_included_or_announced() {
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let restore = |file: &Path, to: &Path| {
-        said(&["snapshot", "restore", text(file), "--skip-hash-check", "--data-dir", text(to)])
+        said(&["snapshot", "restore", text(file), "--skip-hash-check", "--keep-revisions", "--data-dir", text(to)])
     };
 
     let mut restored = Member::prepare(&tools::kvorum(), &[]);

@@ -37,7 +37,8 @@ fn copy(from: &Path, to: &Path) {
 fn restore(file: &Path) -> (Member, String) {
     let mut member = Member::prepare(&tools::kvorum(), &[]);
     let data = member.folder().file("data");
-    let said = succeed(kvorumutl(), &["snapshot", "restore", text(file), "--skip-hash-check", "--data-dir", &data]);
+    let restore = ["snapshot", "restore", text(file), "--skip-hash-check", "--keep-revisions", "--data-dir", &data];
+    let said = succeed(kvorumutl(), &restore);
     member.restart().expect("the restored member must start");
     (member, said)
 }

@@ -63,7 +63,7 @@ async fn snapshots_of_both_are_restored_into_both() {
         let mut bumped = Vec::new();
         for target in &implementations {
             let case = format!("{} into {}", source.server.display(), target.server.display());
-            let mut restored = target.restore(&file, &[]).await;
+            let mut restored = target.restore(&file, &["--bump-revision=0"]).await;
             assert_equal_state(&state(&restored).await, &expected, &case);
             restored.kill();
             let restored = target.restore(&file, &["--bump-revision", "1000000", "--mark-compacted"]).await;
@@ -125,6 +125,7 @@ async fn restore_into_a_separate_log_directory() {
         "snapshot",
         "restore",
         text(&file),
+        "--keep-revisions",
         "--data-dir",
         text(&data),
         "--wal-dir",

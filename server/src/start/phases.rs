@@ -46,8 +46,8 @@ use crate::start::progress::StartProgress;
 use crate::start::recovery::{self, Opened};
 use crate::start::startup_listener::StartupListener;
 use crate::start::{
-    Running, StartError, archive, assembly, blocking, decision, is_first_start, memory_lock, outlook, single_voter,
-    srv_records, stored_versions,
+    Running, StartError, archive, assembly, blocking, decision, is_first_start, memory_lock, outlook, revisions,
+    single_voter, srv_records, stored_versions,
 };
 
 /// The settings are valid, as far as that shows without ports and data.
@@ -159,7 +159,7 @@ impl<'a> Listening<'a> {
         let ended_archive = archive::check_continuity(config);
         let core = assembly::core(config, replica, &opened.backend, authenticator, ended_archive);
         let is_first_run = core.raft().consensus().term() <= BOOTSTRAP_TERM;
-        kvorum_replica::restore::keep_term_rising(core.raft().consensus_mut(), &core.reader, recovery::since_epoch());
+        revisions::continue_above_earlier_histories(config, &core)?;
         let repair_files = RepairFiles::of(config);
         core.metrics.last_repair_time_seconds.set(repair_files.last_began());
         core.backend.record_size(opened.backend.generation().sizes());

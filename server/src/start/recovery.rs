@@ -443,7 +443,7 @@ impl Log {
         let conf_state = log.conf_state.clone();
         let own = self.metadata.node_id;
         let Forced { kept, written, hard_state, shared } =
-            forced::force(log, restored.consistent_index, own, seats).map_err(StartError::of)?;
+            forced::force(log, restored.consistent_index, own, seats, since_epoch()).map_err(StartError::of)?;
 
         let added: Result<Vec<LogEntry>, _> = written.iter().cloned().map(LogEntry::from_message).collect();
         let added = added.map_err(StartError::of)?;

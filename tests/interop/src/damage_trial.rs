@@ -203,7 +203,7 @@ async fn check_backup(victim: &Member, server: &Path, truth: &Contents) -> Resul
     }
 
     let mut restore = command::kvorumutl();
-    restore.args(["snapshot", "restore", &file, "--data-dir", &restored.folder().file("data")]);
+    restore.args(["snapshot", "restore", &file, "--keep-revisions", "--data-dir", &restored.folder().file("data")]);
     command::finish_in_background(restore).await;
     let started = tokio::task::spawn_blocking(move || restored.restart().map(|_| restored));
     let restored = started.await.expect("no panic")?;

@@ -97,12 +97,14 @@ pub enum Bug {
     LoneMemberAcceptsPosts,
     /// The only voter takes a caller's word that the cluster has grown.
     StrayCallerBelieved,
-    /// Raft messages do not carry the history's name. This bug and the next two show only with restores.
+    /// Raft messages do not carry the history's name. This bug and the next three show only with restores.
     HistoryNotTold,
     /// A start does not read what the member knew about its history.
     HistoryNotStored,
     /// An append in a compact frame arrives without the history, and is taken for one of etcd.
     CompactFramesLookLikeEtcd,
+    /// The first leader of a restored cluster makes no revision jump.
+    RestoreKeepsRevisions,
     /// A founder that does not answer counts as one with an empty disk. This bug and the next four need lost disks.
     SilenceCountsAsEmpty,
     /// A founder that rejects requests counts as one with an empty disk.
@@ -131,12 +133,14 @@ pub enum Bug {
     LaggingWitnessBelieved,
     /// `kvorumutl recover` takes a member that rejects its requests for a silent one.
     RejectionCountsAsSilence,
+    /// A recovered cluster answers reads at the revisions of entries that the former cluster has not committed.
+    UncommittedRevisionsTrusted,
     /// A member with later writes of clients obeys its removal by a recovered member.
     SplitBrainGivesWay,
 }
 
 impl Bug {
-    pub const ALL: [Self; 64] = [
+    pub const ALL: [Self; 66] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -186,6 +190,7 @@ impl Bug {
         Self::HistoryNotTold,
         Self::HistoryNotStored,
         Self::CompactFramesLookLikeEtcd,
+        Self::RestoreKeepsRevisions,
         Self::SilenceCountsAsEmpty,
         Self::RejectionCountsAsEmpty,
         Self::ClusterForgotten,
@@ -200,6 +205,7 @@ impl Bug {
         Self::OlderCopiesVoteFreely,
         Self::LaggingWitnessBelieved,
         Self::RejectionCountsAsSilence,
+        Self::UncommittedRevisionsTrusted,
         Self::SplitBrainGivesWay,
     ];
 

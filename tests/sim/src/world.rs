@@ -35,6 +35,7 @@ mod renewals;
 mod repairs;
 mod repetitions;
 mod restores;
+mod revisions;
 mod rollbacks;
 mod snapshots;
 mod starts;
@@ -130,6 +131,8 @@ struct World {
     recovery: Option<lost_majority::Recovery>,
     /// Its store did not begin empty, which the checkers of what clients saw assume.
     is_restored: bool,
+    /// The highest revision of the history that a restore has replaced; 0 without a restore.
+    former_revision_max: i64,
     /// By the position of the machine in whose place each runs.
     strangers: BTreeMap<usize, Stranger>,
     /// The member that founds a cluster on an empty disk, although the other founders were restored.
@@ -196,6 +199,7 @@ impl World {
             repetitions: repetitions::Repetitions::default(),
             recovery: None,
             is_restored: false,
+            former_revision_max: 0,
             strangers: BTreeMap::new(),
             blank_founder: None,
             absent_founder: None,

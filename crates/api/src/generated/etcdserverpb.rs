@@ -5748,6 +5748,22 @@ pub struct InternalRaftRequest {
     >,
     #[prost(message, optional, tag = "9900")]
     pub downgrade_version_test: ::core::option::Option<DowngradeVersionTestRequest>,
+    /// Kvorum's own request, which etcd cannot apply. Its entry has no other field.
+    #[prost(message, optional, tag = "100001")]
+    pub revision_jump: ::core::option::Option<RevisionJumpRequest>,
+}
+/// Makes a new history continue above the revisions of all earlier ones.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionJumpRequest {
+    /// The proposer's wall clock.
+    #[prost(uint64, tag = "1")]
+    pub unix_microseconds: u64,
+    /// The highest revision that an earlier history is known to have reached; 0 if none is known.
+    #[prost(int64, tag = "2")]
+    pub known_revision: i64,
+    /// How many of the store's last revisions an earlier history may have used for other writes.
+    #[prost(uint32, tag = "3")]
+    pub doubtful_revisions: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EmptyResponse {}

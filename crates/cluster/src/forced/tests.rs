@@ -43,6 +43,10 @@ fn written(forced: &Forced) -> Vec<(u64, u64, String)> {
                 let kind = ConfChangeType::try_from(change.r#type.expect("set")).expect("known").as_str_name();
                 format!("{} {}", kind.trim_start_matches("ConfChange"), change.node_id())
             }
+            _ if RevisionJumpRequest::is_in(entry.data()) => {
+                let request = decode_request(&entry.data.clone().expect("set")).expect("ours");
+                format!("Jump {}", request.revision_jump.expect("a jump").doubtful_revisions)
+            }
             _ => String::from_utf8_lossy(entry.data()).into_owned(),
         };
         (entry.index(), entry.term(), text)
@@ -55,7 +59,7 @@ fn texts(expected: &[(u64, u64, &str)]) -> Vec<(u64, u64, String)> {
 }
 
 fn force(log: RecoveredLog, applied: LogIndex, own_id: MemberId) -> Result<Forced, UnreadableEntry> {
-    super::force(log, applied, own_id, &[])
+    super::force(log, applied, own_id, &[], Duration::ZERO)
 }
 
 /// A write is acknowledged once a majority has it on disk; the commit index is only written with the next entries.
@@ -64,8 +68,8 @@ fn entries_after_the_stored_commit_index_are_kept() {
     let tail = vec![put(LogIndex(6), Term(1)), put(LogIndex(7), Term(2)), put(LogIndex(8), Term(3))];
     let forced = force(log(&[1, 2, 3], LogIndex(5), tail.clone()), LogIndex(5), MemberId(1)).expect("a good log");
     assert_eq!(forced.kept, tail);
-    assert_eq!(written(&forced), texts(&[(9, 4, "RemoveNode 2"), (10, 4, "RemoveNode 3")]));
-    assert_eq!(forced.hard_state, HardState { term: Term(4), vote: Some(MemberId(1)), commit: LogIndex(10) });
+    assert_eq!(written(&forced), texts(&[(9, 4, "Jump 3"), (10, 4, "RemoveNode 2"), (11, 4, "RemoveNode 3")]));
+    assert_eq!(forced.hard_state, HardState { term: Term(4), vote: Some(MemberId(1)), commit: LogIndex(11) });
 }
 
 #[test]
@@ -83,7 +87,10 @@ fn membership_changes_count_anywhere_in_the_log() {
     bootstrapped.hard_state.commit = LogIndex(4);
     let forced = force(bootstrapped, LogIndex(0), MemberId(1)).expect("a good log");
     assert_eq!(forced.kept.len(), 7);
-    assert_eq!(written(&forced), texts(&[(8, 4, "RemoveNode 2"), (9, 4, "RemoveNode 4"), (10, 4, "RemoveNode 5")]));
+    assert_eq!(
+        written(&forced),
+        texts(&[(8, 4, "Jump 0"), (9, 4, "RemoveNode 2"), (10, 4, "RemoveNode 4"), (11, 4, "RemoveNode 5")])
+    );
 }
 
 #[test]
@@ -91,19 +98,16 @@ fn what_the_backend_holds_is_not_counted_twice() {
     let entries =
         vec![entry(LogIndex(6), Term(1), &remove_change(MemberId(3))), entry(LogIndex(7), Term(1), &add(MemberId(4)))];
     let forced = force(log(&[1, 2, 4], LogIndex(5), entries), LogIndex(7), MemberId(1)).expect("a good log");
-    assert_eq!(written(&forced), texts(&[(8, 4, "RemoveNode 2"), (9, 4, "RemoveNode 4")]));
+    assert_eq!(written(&forced), texts(&[(8, 4, "Jump 0"), (9, 4, "RemoveNode 2"), (10, 4, "RemoveNode 4")]));
 }
 
+/// Its disk may be an older copy, but no other member has written anything in place of its uncommitted entries.
 #[test]
-fn the_only_member_writes_nothing_but_its_commit_index() {
+fn the_only_member_writes_nothing_but_the_jump() {
     let forced =
         force(log(&[1], LogIndex(5), vec![put(LogIndex(6), Term(3))]), LogIndex(5), MemberId(1)).expect("a good log");
-    assert_eq!(
-        (forced.written.len(), forced.hard_state),
-        (0, HardState { term: Term(3), vote: Some(MemberId(2)), commit: LogIndex(6) })
-    );
-    let empty = force(log(&[1], LogIndex(5), Vec::new()), LogIndex(5), MemberId(1)).expect("a good log");
-    assert_eq!((empty.written.len(), empty.hard_state.commit.0), (0, 5));
+    assert_eq!((written(&forced), forced.shared), (texts(&[(7, 4, "Jump 0")]), None));
+    assert_eq!(forced.hard_state, HardState { term: Term(4), vote: Some(MemberId(1)), commit: LogIndex(7) });
 }
 
 /// A power cut during the write leaves some of the changes, and perhaps not the hard state after them.
@@ -112,22 +116,22 @@ fn an_interrupted_start_is_completed_by_the_next() {
     let first = force(log(&[1, 2, 3, 4], LogIndex(5), vec![put(LogIndex(6), Term(3))]), LogIndex(5), MemberId(1))
         .expect("a good log");
     let mut torn = first.kept.clone();
-    torn.extend(first.written[..2].iter().cloned());
+    torn.extend(first.written[..3].iter().cloned());
     let second = force(log(&[1, 2, 3, 4], LogIndex(5), torn), LogIndex(5), MemberId(1)).expect("a good log");
-    assert_eq!(second.kept.len(), 3);
-    assert_eq!(written(&second), texts(&[(9, 5, "RemoveNode 4")]));
+    assert_eq!(second.kept.len(), 4);
+    assert_eq!(written(&second), texts(&[(10, 5, "Jump 1"), (11, 5, "RemoveNode 4")]));
     let mut whole = second.kept.clone();
     whole.extend(second.written);
     let third = force(log(&[1, 2, 3, 4], LogIndex(5), whole), LogIndex(5), MemberId(1)).expect("a good log");
-    assert_eq!((third.kept.len(), third.written.len(), third.hard_state.commit.0), (4, 0, 9));
+    assert_eq!((third.kept.len(), third.written.len(), third.hard_state.commit.0), (6, 1, 12));
 }
 
 /// Raft must never be without a voter.
 #[test]
 fn the_member_votes_before_the_others_are_removed() {
     let unknown = force(log(&[2], LogIndex(5), Vec::new()), LogIndex(5), MemberId(7)).expect("a good log");
-    assert_eq!(written(&unknown), texts(&[(6, 4, "AddNode 7"), (7, 4, "RemoveNode 2")]));
-    let change = ConfChange::decode(unknown.written[0].data()).expect("ours");
+    assert_eq!(written(&unknown), texts(&[(6, 4, "Jump 0"), (7, 4, "AddNode 7"), (8, 4, "RemoveNode 2")]));
+    let change = ConfChange::decode(unknown.written[1].data()).expect("ours");
     assert_eq!(change.context(), br#"{"id":7,"peerURLs":["http://localhost:2380"]}"#);
 
     let learner = force(
@@ -136,8 +140,8 @@ fn the_member_votes_before_the_others_are_removed() {
         MemberId(7),
     )
     .expect("a good log");
-    assert_eq!(written(&learner), texts(&[(7, 4, "AddNode 7"), (8, 4, "RemoveNode 2")]));
-    let change = ConfChange::decode(learner.written[0].data()).expect("ours");
+    assert_eq!(written(&learner), texts(&[(7, 4, "Jump 0"), (8, 4, "AddNode 7"), (9, 4, "RemoveNode 2")]));
+    let change = ConfChange::decode(learner.written[1].data()).expect("ours");
     assert_eq!(change.context(), br#"{"id":7,"peerURLs":null,"isPromote":true}"#);
 
     let promoted = vec![
@@ -145,7 +149,7 @@ fn the_member_votes_before_the_others_are_removed() {
         entry(LogIndex(7), Term(2), &promote_change(MemberId(7))),
     ];
     let promoted = force(log(&[2], LogIndex(5), promoted), LogIndex(5), MemberId(7)).expect("a good log");
-    assert_eq!(written(&promoted), texts(&[(8, 4, "RemoveNode 2")]));
+    assert_eq!(written(&promoted), texts(&[(8, 4, "Jump 0"), (9, 4, "RemoveNode 2")]));
 }
 
 /// Otherwise the member would stop after applying its own removal. Later entries are written again, in a new term.
@@ -159,9 +163,16 @@ fn a_removal_of_the_member_itself_is_dropped() {
     ];
     let forced = force(log(&[1, 2], LogIndex(5), tail.clone()), LogIndex(5), MemberId(1)).expect("a good log");
     assert_eq!(forced.kept, tail[..1]);
-    let expected = [(7, 4, ""), (8, 4, "a put"), (9, 4, "AddNode 4"), (10, 4, "RemoveNode 2"), (11, 4, "RemoveNode 4")];
+    let expected = [
+        (7, 4, ""),
+        (8, 4, "a put"),
+        (9, 4, "AddNode 4"),
+        (10, 4, "Jump 2"),
+        (11, 4, "RemoveNode 2"),
+        (12, 4, "RemoveNode 4"),
+    ];
     assert_eq!(written(&forced), texts(&expected));
-    assert_eq!(forced.hard_state.commit, LogIndex(11));
+    assert_eq!(forced.hard_state.commit, LogIndex(12));
 }
 
 #[test]

@@ -47,6 +47,13 @@ pub fn export<E: std::error::Error>(
         return Err(DirectoryError::refused(data_directory, reason));
     }
     check_log(&backend.generation()).map_err(|error| DirectoryError::refused(&places.wal, error.to_string()))?;
+    let refused = |reason: String| DirectoryError::refused(data_directory, reason);
+    if let Some(end) = kvorum_store::uncompacted_gap_end(&backend).map_err(|error| refused(error.to_string()))? {
+        return Err(refused(format!(
+            "a restore or recovery has skipped the revisions before {end}, and etcd would let watches resume there and \
+             miss events. Start Kvorum on it, run `kvorumctl compaction {end}`, stop it, and try again"
+        )));
+    }
 
     let staging = StagedMember::begin(target, None)?;
     let exported = write(&backend, places, staging.paths())?;

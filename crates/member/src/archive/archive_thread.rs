@@ -146,7 +146,9 @@ impl Member for ArchivedMember {
     fn leading_term(&self) -> Option<Term> {
         let core =
             self.core.upgrade().filter(|core| !replay_check::is_unconfirmed(core) && !self_check::is_pending(core))?;
-        (core.leader() == Some(core.config.member_id)).then(|| core.term())
+        // A restored cluster begins its timeline after its revision jump, because a timeline has no gaps.
+        let has_served = kvorum_replica::restore::has_served(&self.reader.members());
+        (has_served && core.leader() == Some(core.config.member_id)).then(|| core.term())
     }
 
     fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>> {

@@ -195,7 +195,7 @@ pub fn run_auto_compaction(core: &Core, mode: AutoCompaction) {
     while sleep_unless_stopped(&core.lifecycle, compactor.interval()) {
         if core.leader() != Some(core.config.member_id) {
             compactor.sample(core.reader.revision());
-        } else if let Some(target) = compactor.due(began.elapsed(), core.reader.revision())
+        } else if let Some(target) = compactor.due(began.elapsed(), core.reader.revision(), &core.reader.gaps())
             && compact(core, target)
         {
             compactor.completed(began.elapsed(), target);

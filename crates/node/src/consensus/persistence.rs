@@ -209,6 +209,7 @@ impl Consensus {
                 false
             }
         });
+        messages.retain(|message| !self.holds_back_jump(message));
         messages.iter().for_each(|message| self.assert_promise_is_durable(message));
         messages.iter_mut().for_each(|message| self.add_marks(message));
         self.add_history(&mut messages);

@@ -15,7 +15,9 @@ use super::history::is_from_leader;
 /// The members whose last message came from a program that acknowledges renewals without a quorum.
 #[derive(Default)]
 pub(super) struct HastyPeers {
-    members: BTreeSet<MemberId>,
+    pub(super) members: BTreeSet<MemberId>,
+    /// The members whose last message came from Kvorum. A member that is in neither set has not been heard.
+    pub(super) others: BTreeSet<MemberId>,
     /// The last leader was such a member. It may have been removed since.
     has_led: bool,
 }
@@ -24,7 +26,7 @@ impl Consensus {
     /// Whether a former leader may acknowledge renewals although this member has been elected. Any hasty voter counts,
     /// because several leaders can follow each other within milliseconds.
     pub fn may_succeed_hasty_leader(&self) -> bool {
-        let HastyPeers { members, has_led } = &self.hasty_peers;
+        let HastyPeers { members, has_led, .. } = &self.hasty_peers;
         *has_led || self.voters().iter().any(|voter| members.contains(voter))
     }
 
@@ -34,10 +36,11 @@ impl Consensus {
             self.hasty_peers.has_led = is_hasty;
         }
 
-        if !is_hasty {
-            self.hasty_peers.members.remove(&message.sender());
-        } else if self.raw.raft.prs().get(message.from()).is_some() {
-            self.hasty_peers.members.insert(message.sender());
+        let HastyPeers { members, others, .. } = &mut self.hasty_peers;
+        let (joined, left) = if is_hasty { (members, others) } else { (others, members) };
+        left.remove(&message.sender());
+        if self.raw.raft.prs().get(message.from()).is_some() {
+            joined.insert(message.sender());
         }
     }
 }

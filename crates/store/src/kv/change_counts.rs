@@ -106,7 +106,7 @@ impl Census {
 
     /// Counts a record. Records must come in order.
     pub fn record(&mut self, revision: Revision, tombstone: bool, value: &[u8]) {
-        // The empty record that `snapshot restore --bump-revision` writes is no change.
+        // The empty record that raises the revision after a restore is no change.
         if revision.main < self.from || (value.is_empty() && !tombstone) {
             return;
         }

@@ -111,7 +111,7 @@ pub struct HashJob {
 impl HashJob {
     fn new(shared: &Arc<SharedStore>, epoch: u64, previous: i64, target: i64, keys: u64) -> Self {
         let next = Revision::new(1, 0);
-        let changes = target.abs_diff(previous);
+        let changes = shared.gaps.read().count(previous, target);
         let expected = if previous > 0 { keys + changes } else { keys.max(changes) };
         Self { shared: shared.clone(), epoch, previous, target, next, hashed: 0, expected, hasher: None, done: false }
     }

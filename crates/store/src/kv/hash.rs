@@ -84,6 +84,8 @@ pub(crate) struct KeyHasher {
     /// How many records were hashed that the census does not count: a key's current put up to the compact revision, and
     /// the empty records of restores.
     kept: u64,
+    /// The empty records to hash. The backend may still have older ones, until its next commit.
+    empty_records: Vec<i64>,
     census: Census,
 }
 
@@ -91,10 +93,12 @@ impl KeyHasher {
     /// Starts a hash up to `revision`. `anything_kept` says whether etcd's "keep" set, the records that a compaction to
     /// `revision` would keep, is non-empty.
     pub(crate) fn new(shared: &SharedStore, compact_revision: i64, revision: i64, anything_kept: bool) -> Self {
+        let empty_records = shared.index.read().empty_records.clone();
         let keep_at = if anything_kept { revision } else { compact_revision };
         let keep_set = puts_live_at(shared, keep_at, compact_revision);
         let crc = crc32c::crc32c(Bucket::Key.name().as_bytes());
-        Self { crc, compact_revision, keep_set, kept: 0, census: Census::beginning_at(compact_revision.max(0) + 1) }
+        let census = Census::beginning_at(compact_revision.max(0) + 1);
+        Self { crc, compact_revision, keep_set, kept: 0, empty_records, census }
     }
 
     pub(crate) fn add(&mut self, shared: &SharedStore, revision: Revision, tombstone: bool, value: &[u8]) {
@@ -103,11 +107,15 @@ impl KeyHasher {
             self.census.compare(shared.index.read().changes(), revision.main);
         }
 
-        self.kept += u64::from(value.is_empty() && !tombstone);
+        if value.is_empty() && !tombstone {
+            if !self.empty_records.contains(&revision.main) {
+                return;
+            }
+            self.kept += 1;
+        }
 
-        // Skip compacted revisions. Records without a readable key are always hashed: the empty record that
-        // `snapshot restore --bump-revision` writes, because etcd never compacts it, and a damaged record, so that the
-        // hash reveals the damage.
+        // Skip compacted revisions. Records without a readable key are always hashed: the newest empty record, because
+        // etcd never compacts it, and a damaged record, so that the hash reveals the damage.
         if revision.main <= self.compact_revision && checked_key_of(value).is_some() {
             if !self.keep_set.take_through(revision) {
                 return;
@@ -127,8 +135,10 @@ impl KeyHasher {
         let expected = count_empty_records(shared, revision) + self.keep_set.added;
 
         let is_complete = self.census.first_wrong.is_none() && self.kept == expected;
-        // A received database replaces the records and the index, so a hash that it has overtaken misses some.
-        let is_overtaken = shared.purged_revision() > self.compact_revision.max(0);
+        // A received database replaces the records and the index, so a hash that it has overtaken misses some. A
+        // revision jump removes the older empty records.
+        let is_overtaken = shared.purged_revision() > self.compact_revision.max(0)
+            || shared.index.read().empty_records != self.empty_records;
         if !is_complete && !is_overtaken && shared.backend.suspect_loss() {
             return Err(BackendError::unexpected_records(revision));
         }
@@ -272,6 +282,9 @@ fn hash_key_bucket(shared: &Arc<SharedStore>, mut crc: u32, is_wanted: &dyn Fn()
                 if !index.entry(key).is_some_and(|entry| entry.has_revision(revision)) {
                     return ControlFlow::Continue(());
                 }
+            }
+            if stored.bytes().is_empty() && !tombstone && !shared.index.read().empty_records.contains(&revision.main) {
+                return ControlFlow::Continue(());
             }
             found += 1;
             let key = revision.to_tombstone_key();

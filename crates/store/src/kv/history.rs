@@ -76,7 +76,7 @@ pub(crate) fn history(
 
             census.record(revision, tombstone, stored.bytes());
             if stored.bytes().is_empty() && !tombstone {
-                // The empty record that `snapshot restore --bump-revision` writes is not an event.
+                // The empty record that raises the revision after a restore is not an event.
                 return ControlFlow::Continue(());
             }
 

@@ -48,8 +48,8 @@ pub(crate) struct Index {
     keys: KeyTable,
     changes: ChangeCounts,
     pub(crate) sample: RecordSample,
-    /// The main revisions of the empty records that `snapshot restore --bump-revision` has written. They belong to no
-    /// key, and no compaction removes them.
+    /// The main revisions of the empty records that a revision jump or `snapshot restore --bump-revision` has written.
+    /// They belong to no key, and only a newer one removes them.
     pub(crate) empty_records: Vec<i64>,
     /// The number of existing keys, including the changes of the log entry that is being applied.
     live_keys_so_far: u64,

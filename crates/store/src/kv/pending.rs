@@ -462,11 +462,10 @@ impl PendingReply {
 
         // Holding the index lock prevents a compaction between checking the revisions and pinning the lowest of them.
         let index = self.shared.index.read();
-        let compact_revision = self.shared.compact_revision();
         let mut lowest = current;
         for op in ops {
             let Some(Request::RequestRange(range)) = op.request else { continue };
-            check_txn_revision(range.revision, current, compact_revision).map_err(|error| match error {
+            check_txn_revision(&self.shared, range.revision, current).map_err(|error| match error {
                 EtcdError::FutureRev => ReadError::FutureRevision,
                 _ => ReadError::Compacted,
             })?;

@@ -99,7 +99,7 @@ impl RangeCursor {
     pub(crate) fn begin(shared: &Arc<SharedStore>, request: &RangeRequest) -> Result<Self, ReadError> {
         let index = shared.index.read();
         let current = shared.revision();
-        let at = resolve_revision(request.revision, current, shared.compact_revision())?;
+        let at = resolve_revision(shared, request.revision, current)?;
         Self::begin_view(shared, &index, request, View::at(at, current))
     }
 
@@ -287,14 +287,14 @@ impl Walking {
 
 /// Returns the revision that a range reads, after etcd's checks in etcd's order. A `requested` of 0 or less means
 /// `current`, which is accepted even if it is below `compact_revision`.
-pub(crate) fn resolve_revision(requested: i64, current: i64, compact_revision: i64) -> Result<i64, ReadError> {
+pub(crate) fn resolve_revision(shared: &SharedStore, requested: i64, current: i64) -> Result<i64, ReadError> {
     if requested > current {
         return Err(ReadError::FutureRevision);
     }
     if requested <= 0 {
         return Ok(current);
     }
-    if requested < compact_revision { Err(ReadError::Compacted) } else { Ok(requested) }
+    if shared.is_unreadable(requested) { Err(ReadError::Compacted) } else { Ok(requested) }
 }
 
 /// The fast path for reading one key with its value, without filters. Returns `None` for other requests, and if the

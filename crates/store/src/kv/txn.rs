@@ -98,7 +98,7 @@ fn check_txn(
     for op in branch(request, succeeded) {
         match &op.request {
             Some(Request::RequestRange(range)) => {
-                check_txn_revision(range.revision, shared.revision(), shared.compact_revision())?;
+                check_txn_revision(shared, range.revision, shared.revision())?;
             }
             Some(Request::RequestPut(put)) => {
                 check_put(shared, put)?;
@@ -113,17 +113,17 @@ fn check_txn(
 
 /// etcd's check of the revision of a range inside a transaction. Unlike for a plain range, a negative revision can fail
 /// as compacted here.
-pub(crate) fn check_txn_revision(requested: i64, current: i64, compact_revision: i64) -> Result<(), EtcdError> {
+pub(crate) fn check_txn_revision(shared: &SharedStore, requested: i64, current: i64) -> Result<(), EtcdError> {
     match requested {
         0 => Ok(()),
         requested if requested > current => Err(EtcdError::FutureRev),
-        requested if requested < compact_revision => Err(EtcdError::Compacted),
+        requested if shared.is_unreadable(requested) => Err(EtcdError::Compacted),
         _ => Ok(()),
     }
 }
 
 pub(crate) fn check_range(shared: &SharedStore, request: &RangeRequest) -> Result<(), EtcdError> {
-    match resolve_revision(request.revision, shared.revision(), shared.compact_revision()) {
+    match resolve_revision(shared, request.revision, shared.revision()) {
         Ok(_) => Ok(()),
         Err(error) => Err(error.etcd().expect("only revisions were checked")),
     }

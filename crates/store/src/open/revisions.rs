@@ -147,8 +147,8 @@ impl StoredRevisions {
         }
         self.last = self.last.max(revision.main);
 
-        // `snapshot restore --bump-revision` writes an empty record, whose only purpose is to raise the store's
-        // revision.
+        // A revision jump and `snapshot restore --bump-revision` write an empty record, whose only purpose is to raise
+        // the store's revision.
         if value.is_empty() && !tombstone {
             self.empty_records.push(revision.main);
             return Ok(());

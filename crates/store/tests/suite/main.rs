@@ -7,6 +7,7 @@ mod checks;
 mod counts;
 mod encoding;
 mod folders;
+mod gaps;
 mod membership;
 mod model;
 mod readers;

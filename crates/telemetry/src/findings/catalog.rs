@@ -183,8 +183,8 @@ pub fn entry(cause: Cause) -> Entry {
              finished with. One watch of a prefix can replace many of single keys."),
         FutureWatcher => row("A watcher begins at a revision that the cluster has not reached.",
             "Unless that is intended, the client has its revision from before a restore, or from another cluster: \
-             restart such clients, so that they read their keys again. A restore with --bump-revision and \
-             --mark-compacted prevents this."),
+             restart such clients, so that they read their keys again. Only a restore that keeps the revisions, \
+             as etcd's does, causes this."),
         TooManyLeases => row("Clients create leases at a high rate. Many that merely exist are a notice.",
             "Let each client create one lease when it starts, renew it, and attach all its keys to it, instead of one \
              lease for each key or request. `kvorumctl lease list` shows them.").explains(&[BusyProcessor]),

@@ -119,6 +119,10 @@ impl Store {
 pub(super) struct History(pub(super) Arc<Mutex<Store>>);
 
 impl HistorySource for History {
+    fn gap_end(&self, _revision: i64) -> Option<i64> {
+        None
+    }
+
     fn history(&self, interest: Interest, from: i64, revisions_max: usize) -> HistoryFuture<HistoryWindow> {
         let store = Arc::clone(&self.0);
         Box::pin(async move {

@@ -31,6 +31,12 @@ fn a_point_comes_back_with_its_history_leases_and_users() {
         assert_eq!(site.output(&format!("kvorumctl user list --endpoints {}", member.url())), "alice\n");
 
         let (member, outcome) = site.restored(&format!("--at {}", expected.revision), &[]);
+        outcome.check(0, &[&chosen]);
+        let jumped = state(&member).await;
+        assert!(jumped.revision > site.member.client().put("latest", "").await);
+        assert_eq!((&jumped.keys, &jumped.leases, jumped.hash.2), (&expected.keys, &expected.leases, expected.hash.2));
+
+        let (member, outcome) = site.restored(&format!("--at {} --mark-compacted", expected.revision), &[]);
         outcome.check(0, &[&chosen, "raised to 2000000000"]);
         let raised = state(&member).await;
         assert_eq!((raised.revision, raised.hash.2), (2_000_000_000, 2_000_000_000));
@@ -85,7 +91,7 @@ fn the_printed_arguments_give_all_members_the_same_data_while_the_archive_grows(
         a.set_initial_cluster(cluster.clone(), false);
         b.set_initial_cluster(cluster.clone(), false);
         start_together(&mut [a, b]).expect("a majority starts");
-        site.wait_for(2, 2_000_000_000).await;
+        site.wait_for(2, state(a).await.revision).await;
         site.restore_for(c, &cluster, super::offer(&first));
         c.restart().expect("the third member starts");
         let expected = state(a).await;
@@ -100,9 +106,10 @@ fn the_printed_arguments_give_all_members_the_same_data_while_the_archive_grows(
         drop(members);
 
         site.run("kvorumutl snapshot restore --at latest --data-dir again").check(0, &["on timeline 2"]);
-        site.run("kvorumutl snapshot restore --at 9000000000").check(1, &["\n  --timeline 1 ", "\n  --timeline 2 "]);
+        site.run(&format!("kvorumutl snapshot restore --at {}", i64::MAX))
+            .check(1, &["\n  --timeline 1 ", "\n  --timeline 2 "]);
         let old = site.run("kvorumutl snapshot restore --at latest --timeline 1 -w json").check(0, &[]).json();
-        assert_eq!((&old["revision"], &old["newRevision"]), (&3.into(), &4_000_000_000_i64.into()));
+        assert_eq!((&old["revision"], &old["newRevision"]), (&3.into(), &serde_json::Value::Null));
         site.run("kvorumutl archive list").check(0, &["Timeline 1 of", &format!("Timeline 2 of cluster {cluster_id}")]);
         site.run("kvorumctl archive diff --timeline 1 --from latest --to-timeline 2")
             .check(0, &["- \"2\"\n      + \"1\""]);
@@ -140,7 +147,7 @@ fn a_refused_restore_says_what_to_type_and_leaves_nothing() {
             ("--at latest --to-snapshot used/mine", 1, "overwrites nothing"),
             ("--at latest --to-snapshot absent/backup.db", 1, "absent/backup.db"),
             ("--at latest --to-snapshot backup.db --data-dir new", 128, "no --data-dir"),
-            ("backup.db --keep-revisions", 128, "--keep-revisions needs --archive"),
+            ("backup.db --keep-revisions --bump-revision 5 --mark-compacted", 128, "either"),
         ] {
             site.run(&format!("kvorumutl snapshot restore {arguments}")).check(code, &[text]);
             assert_eq!(site.files(), ["used"], "{arguments}");

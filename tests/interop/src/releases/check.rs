@@ -100,7 +100,8 @@ async fn assert_restores(stored: &Path, programs: &Programs, files: &Folder, arg
 fn restore(programs: &Programs, files: &Folder, arguments: &[&str]) -> Member {
     let mut member = Member::prepare(&programs.server, &[]);
     let mut restore = Command::new(&programs.utl);
-    restore.current_dir(files).args(["snapshot", "restore"]).args(arguments);
+    // Unlike `--keep-revisions`, this flag keeps the revisions of a snapshot file in every release.
+    restore.current_dir(files).args(["snapshot", "restore", "--bump-revision=0"]).args(arguments);
     restore.args(["--data-dir", &member.folder().file("data"), "--initial-advertise-peer-urls", member.peer_url()]);
     tools::run(restore.arg(format!("--initial-cluster=default={}", member.peer_url()))).expect("it is restored");
     member.restart().expect("the restored member starts");

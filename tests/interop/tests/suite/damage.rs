@@ -311,8 +311,7 @@ async fn a_stopped_member_with_damage_does_not_start_and_can_be_salvaged() {
 
     let mut restored = Member::prepare(&tools::server_under_test(), &[]);
     let target = data_dir(&restored);
-    let bump = "--bump-revision 1000000000 --mark-compacted";
-    utility(&format!("snapshot restore {} --data-dir {} {bump}", backup.display(), target.display())).check(0, &[]);
+    utility(&format!("snapshot restore {} --data-dir {}", backup.display(), target.display())).check(0, &[]);
     restored.restart().expect("the restored member starts");
     let client = restored.client();
     assert_eq!((client.get("account").await, client.get("intact").await), (None, Some("yes".to_owned())));

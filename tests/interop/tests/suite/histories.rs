@@ -120,7 +120,8 @@ fn a_log_from_before_a_restore_is_not_replayed_onto_it() {
                 cluster.members[0].stop();
                 let refusal = if round == "first" { "the database was restored" } else { "is not the log with which" };
                 for tool in [&etcdutl, &kvorumutl] {
-                    restore(&cluster, 0, tool, &snapshot, &[]);
+                    // A revision jump would also raise the term, which alone tells the logs apart.
+                    restore(&cluster, 0, tool, &snapshot, &["--bump-revision=0"]);
                     assert_stops(&mut cluster.members[0], &[refusal]);
                 }
                 // The restored member runs once with its own log, and then has the term of the old one.
@@ -137,7 +138,7 @@ fn a_log_from_before_a_restore_is_not_replayed_onto_it() {
                 assert_stops(&mut cluster.members[0], &["the database was restored"]);
 
                 std::fs::remove_dir_all(log.join("wal")).expect("it is removed");
-                restore(&cluster, 0, &kvorumutl, &snapshot, &[&wal_dir]);
+                restore(&cluster, 0, &kvorumutl, &snapshot, &[&wal_dir, "--keep-revisions"]);
                 start_all(&mut cluster.members);
                 assert_eq!(cluster.client(0).get("late").await, None);
             }

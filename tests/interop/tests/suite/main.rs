@@ -26,6 +26,7 @@ mod mixed;
 mod recipes;
 mod reclaim;
 mod repair;
+mod revisions;
 mod roles;
 mod self_check;
 mod service_unit;

@@ -79,6 +79,7 @@ impl World {
         for (entry, members) in &mut entries {
             self.record_applied(machine, entry, members.take())?;
         }
+        self.check_new_revisions(machine, &batches)?;
         self.watch_events(machine, &batches);
         if output.compaction_scheduled {
             let delay = self.random.below(50);
@@ -128,9 +129,9 @@ impl World {
                 lines.push(format!("       entry {}: {revoke:?}", entry.index));
             }
             self.record_lease_request(&request)?;
-            request.header.expect("every request is numbered").id
+            request.header.map_or(0, |header| header.id)
         };
-        // A repair's proposals have no request id, and may be repeated.
+        // A repair's proposals and a revision jump have no request id, and may be repeated.
         if id == 0 {
             return Ok(());
         }

@@ -24,11 +24,11 @@ impl World {
         let now = self.machines[machine].local_time(self.now) - MemberTime::START;
         let running = self.running(machine);
         let leads = running.leads();
-        let current = running.reader.revision();
+        let (current, gaps) = (running.reader.revision(), running.reader.gaps());
         let Some(compactor) = &mut running.compactor else { return Ok(()) };
         if !leads {
             compactor.sample(current);
-        } else if let Some(revision) = compactor.due(now, current) {
+        } else if let Some(revision) = compactor.due(now, current, &gaps) {
             return self.propose_compaction(machine, revision, Purpose::AutoCompaction { revision });
         }
         self.auto_compaction_ended(machine, None);

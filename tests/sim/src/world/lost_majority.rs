@@ -2,7 +2,7 @@
 //! or runs but rejects the survivor's requests, as with an expired certificate. Clients keep writing where they can.
 //!
 //! The run ends with the decisions: that of the survivor, and that of each running member which then hears of its
-//! removal. The invariants know only one history, so the recovered cluster does not run.
+//! removal. The invariants know only one history, so the recovered cluster only applies its log.
 
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::raftpb::EntryType;
@@ -19,6 +19,7 @@ use prost::Message as _;
 use super::machine::consistent_index;
 use super::repairs::RETURN_MILLISECONDS_MAX;
 use super::restores::REST_MILLISECONDS;
+use super::revisions::calendar;
 use super::{PROGRESS_CHECK_MILLISECONDS, World};
 use crate::bug::Bug;
 use crate::options::one_of;
@@ -144,9 +145,11 @@ impl World {
 
         let host = &self.machines[survivor];
         let learners = seats(judged.data.members.values(), host.id);
-        let forced = forced::force(judged.log, consistent_index(&host.backend), host.id, &learners);
-        let shared = forced.map_err(|error| Violation::new("members restart", error.to_string()))?.shared;
-        let fork = shared.map(|shared| Fork { history: RECOVERED, parent: None, shared, shared_with_all: shared });
+        let forced = forced::force(judged.log, consistent_index(&host.backend), host.id, &learners, calendar(self.now));
+        let forced = forced.map_err(|error| Violation::new("members restart", error.to_string()))?;
+        self.check_forced_revisions(survivor, &forced)?;
+        let fork =
+            forced.shared.map(|shared| Fork { history: RECOVERED, parent: None, shared, shared_with_all: shared });
         self.recovery = Some(Recovery { survivor, request: None, has_obeyed: true, fork });
         self.count("recovered");
         self.kill(survivor);

@@ -372,10 +372,12 @@ impl Machine {
             ..ReplicaConfig::new(ELECTION_TIMEOUT)
         };
         let replays_until = consensus.commit_index();
+        let mut raft = Raft::new(consensus, Arc::clone(&ids), config);
+        self.owe_jump(&mut raft, &reader, now, options)?;
         let leases = lease_timers(options.checkpoint_interval, &restored);
         self.running = Some(Running {
-            store: kvorum_replica::Machine::new(writer, consensus.conf_state(), config),
-            raft: Raft::new(consensus, Arc::clone(&ids), config),
+            store: kvorum_replica::Machine::new(writer, raft.consensus().conf_state(), config),
+            raft,
             shared: Arc::new(SharedReplica::new(leases, reader.applied_index())),
             ids,
             is_applying: false,

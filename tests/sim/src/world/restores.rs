@@ -15,7 +15,7 @@ use kvorum_disk::history::HistoryFile;
 use kvorum_disk::wal::WalMetadata;
 use kvorum_disk::{FileSystem, create_durable_directories};
 use kvorum_node::InvalidMessage;
-use kvorum_replica::restore::NewCluster;
+use kvorum_replica::restore::{NewCluster, Revisions};
 use kvorum_store::memory::MemoryBackend;
 
 use super::faults::Fault;
@@ -183,6 +183,7 @@ impl World {
     fn restored(&self, snapshot: &MemoryBackend) -> World {
         let mut world = World::new(self.options.clone());
         world.is_restored = true;
+        world.former_revision_max = self.highest_revision();
         world.watchers.clear();
         for machine in &mut world.machines {
             machine.restore(snapshot).expect("a new disk has no fault");
@@ -237,6 +238,7 @@ impl Machine {
         let disk: Arc<dyn FileSystem> = Arc::new(self.disk.clone());
         let paths = MemberPaths { member: MEMBER_FOLDER.into(), wal: LOG_FOLDER.into() };
         create_durable_directories(&*disk, &paths.snapshots())?;
+        Revisions::Jump { known: 0 }.write(&self.files())?;
         Ok(cluster.write_log(disk, &paths, WalMetadata { node_id: self.id, cluster_id: CLUSTER_ID })?)
     }
 

@@ -15,7 +15,10 @@ fn find(bug: Bug, guarantee: &str, themes: &[Theme]) {
     let first = RandomState::new().hash_one(0) / 2;
     // A run ends at its first violation, and a bug may break several guarantees.
     let mut others = BTreeSet::new();
-    let restores = matches!(bug, Bug::HistoryNotTold | Bug::HistoryNotStored | Bug::CompactFramesLookLikeEtcd);
+    let restores = matches!(
+        bug,
+        Bug::HistoryNotTold | Bug::HistoryNotStored | Bug::CompactFramesLookLikeEtcd | Bug::RestoreKeepsRevisions
+    );
     let all = (first..).map(|seed| Options { bug: Some(bug), restores, ..Options::from_seed(seed) });
     let loses_disks = matches!(
         bug,
@@ -105,6 +108,7 @@ planted! {
     a_history_that_is_not_told => HistoryNotTold, "strangers neither vote nor serve";
     a_history_that_is_not_stored => HistoryNotStored, "strangers neither vote nor serve";
     compact_frames_that_look_like_etcds => CompactFramesLookLikeEtcd, "a missed restore is remembered";
+    a_restore_that_keeps_the_revisions => RestoreKeepsRevisions, "a revision means one thing";
     silence_that_counts_as_an_empty_disk => SilenceCountsAsEmpty, "silence is no evidence";
     a_rejection_that_counts_as_an_empty_disk => RejectionCountsAsEmpty, "silence is no evidence";
     a_lone_founder_that_forgets_its_cluster => ClusterForgotten, "silence is no evidence";
@@ -119,5 +123,6 @@ planted! {
     older_copies_that_elect_one_of_their_own => OlderCopiesVoteFreely, "committed entries are kept";
     an_empty_voter_that_believes_a_lagging_one => LaggingWitnessBelieved, "no write depends on a lost disk";
     a_recovery_beside_members_that_reject_it => RejectionCountsAsSilence, "only silent members are given up";
+    a_recovery_that_trusts_uncommitted_revisions => UncommittedRevisionsTrusted, "a revision means one thing";
     later_writes_that_give_way_to_a_recovery => SplitBrainGivesWay, "later writes stay";
 }

@@ -25,9 +25,6 @@ pub const IDENTITY: Flag = Flag {
     ..Flag::text("restore-identity", "files with private keys, if the archive of --restore-at is encrypted")
 };
 
-/// What a restore adds to the revision of a snapshot, so that clients of the earlier cluster read their keys again.
-const REVISION_BUMP: u64 = 1_000_000_000;
-
 pub struct Restore {
     snapshot: Option<String>,
     /// The arguments of `kvorumutl snapshot restore`, without those that describe the member.
@@ -47,10 +44,7 @@ impl Restore {
         let mut restore = match (given(&SNAPSHOT), given(&AT)) {
             (None, None) => return Ok(None),
             (Some(_), Some(_)) => return Err(Failure::usage("give either --restore-snapshot or --restore-at")),
-            (Some(file), None) => Self {
-                snapshot: Some(file.to_owned()),
-                arguments: vec![format!("--bump-revision={REVISION_BUMP}"), "--mark-compacted".to_owned()],
-            },
+            (Some(file), None) => Self { snapshot: Some(file.to_owned()), arguments: Vec::new() },
             (None, Some(point)) => {
                 let archive = given(&ARCHIVE).map(str::to_owned).or_else(|| server.value("archive"));
                 let missing = || Failure::usage("--restore-at needs --restore-archive, or a server with --archive");
