@@ -28,6 +28,9 @@ use kvorum_history::Violation;
 /// How long the cluster is left alone before the stranger comes, so that its members have stored what they know.
 pub const REST_MILLISECONDS: u64 = 1_000;
 
+/// How many writes the former cluster is assumed to have taken after its snapshot.
+const LOST_REVISIONS: i64 = 100;
+
 #[derive(Clone, Copy, Debug)]
 enum Disaster {
     RolledBackAlone,
@@ -183,7 +186,7 @@ impl World {
     fn restored(&self, snapshot: &MemoryBackend) -> World {
         let mut world = World::new(self.options.clone());
         world.is_restored = true;
-        world.former_revision_max = self.highest_revision();
+        world.former_revision_max = self.highest_revision() + LOST_REVISIONS;
         world.watchers.clear();
         for machine in &mut world.machines {
             machine.restore(snapshot).expect("a new disk has no fault");
