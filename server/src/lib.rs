@@ -37,7 +37,7 @@
 //! | `scrub` | twice a second, asks the backend whether it has met damage, and withdraws the member if so; scrubs the database (`crates/member/src/integrity/damage.rs`) | the disk, a running commit |
 //! | `index` | build the index of a large store at a start and after a transfer; one for each further core, at most 7 | – |
 //! | `values` | loads the current values into memory after a start and after a transfer | LMDB reads |
-//! | `housekeeping` | publishes the member; its part in a repair; as the leader, cluster version and comparisons of data | – |
+//! | `housekeeping` | publishes the member; its part in a repair; compares its keys with the others'; as the leader, cluster version and corruption checks | – |
 //! | `compaction`, `auto-compaction`, `database-shrink`, `database-copy`, `snapshot-sender`, `snapshot-spool`, `snapshot-receiver`, `log-reader`, `passwords`, `signatures`, `nested-txn`, `profiler`, `symbols`, `log-files`, `name-lookup`, `retired-database`, `reception`, `removed`, `signals`, `systemd`, `greeting` | one job each; most exist only while it runs | the disk, or pauses |
 
 #![deny(missing_docs)]
