@@ -168,7 +168,7 @@ mod tests {
         let dialer = Dialer::default();
         let minute = Duration::from_secs(60);
         let (dialed, accepted) = tokio::join!(dialer.connect(&url, minute, minute), listener.accept());
-        let accepted = crate::timed::accepted(accepted.expect("accepted").0, None, Duration::from_secs(5)).await;
+        let accepted = crate::timed::accepted(accepted.expect("accepted").0, None, None, Duration::from_secs(5)).await;
         for (stream, timeout_milliseconds) in
             [(dialed.expect("connected"), 60_000), (accepted.expect("accepted"), 20_000)]
         {
