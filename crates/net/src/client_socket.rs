@@ -12,7 +12,8 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::authority::RepairedReader;
-use crate::bursts::{BURST_FRAMES_MAX, Bodies};
+use crate::bodies::Bodies;
+use crate::bursts::BURST_FRAMES_MAX;
 use crate::pings::PingLimiter;
 use crate::stream::Stream;
 

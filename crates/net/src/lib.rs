@@ -7,11 +7,11 @@
 //! `certificate`, `identity`) and their verification (`trust`, `signatures`), all over calls to AWS-LC (`aws_lc`), and
 //! a byte stream with or without TLS (`stream`), whose alerts have Go's texts (`alerts`). With the feature `member`,
 //! for the ports that others connect to: the ports themselves (`listener`), which protocol a client speaks
-//! (`protocol`), where h2 differs from Go's server (`authority`, `bursts`, `pings`, `pinger`), a client's socket with
-//! all of that (`client_socket`), TLS for them and for connections to other members (`tls`), the files of `--certs-dir`
-//! (`certs_dir`), which requests come from web pages (`origins`), what all answers have in common (`grpc`, `headers`,
-//! `pages`), and the TCP gateway's probe (`serving`). With the feature `dns`: SRV and PTR records (`dns`). With the
-//! feature `provider`: a client's TLS without AWS-LC (`provider`).
+//! (`protocol`), where h2 differs from Go's server (`authority`, `bursts`, `bodies`, `pings`, `pinger`), a client's
+//! socket with all of that (`client_socket`), TLS for them and for connections to other members (`tls`), the files of
+//! `--certs-dir` (`certs_dir`), which requests come from web pages (`origins`), what all answers have in common
+//! (`grpc`, `headers`, `pages`), and the TCP gateway's probe (`serving`). With the feature `dns`: SRV and PTR records
+//! (`dns`). With the feature `provider`: a client's TLS without AWS-LC (`provider`).
 //!
 //! This crate connects only to addresses that its callers name and to the system's name servers. It opens no files
 //! except those that the TLS options name, and the system's for authorities and names, such as `/etc/hosts`. It knows
@@ -23,6 +23,8 @@ pub mod alerts;
 pub mod authority;
 #[cfg(feature = "tls")]
 mod aws_lc;
+#[cfg(feature = "member")]
+pub mod bodies;
 #[cfg(feature = "member")]
 pub mod bursts;
 #[cfg(feature = "tls")]

@@ -12,7 +12,7 @@ use http::{HeaderValue, StatusCode};
 use kvorum_api::framing::head;
 pub use kvorum_api::status::Status;
 use kvorum_api::{Code, EtcdError};
-use kvorum_net::bursts::Body;
+use kvorum_net::bodies::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use kvorum_net::bursts::Bodies;
+use kvorum_net::bodies::Bodies;
 use kvorum_net::client_socket::ClientSocket;
 use kvorum_net::stream::Stream;
 use parking_lot::Mutex;

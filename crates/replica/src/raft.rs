@@ -524,7 +524,8 @@ impl<W> Raft<W> {
         }
     }
 
-    /// Makes this member begin with the jump if it becomes the first leader of its restored cluster. Call it at startup.
+    /// Makes this member begin with the jump if it becomes the first leader of its restored cluster. Call it at
+    /// startup.
     pub fn owe_jump(&mut self, owed: OwedJump) {
         self.owed_jump = Some(owed);
     }

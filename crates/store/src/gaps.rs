@@ -2,8 +2,8 @@
 //!
 //! For example, a cluster reaches revision 900, and is restored from a backup of revision 500. Clients still hold the
 //! revisions up to 900, as positions of watches and as fencing tokens. The restored cluster cannot know that number,
-//! but it knows the time. So its first entry, the *revision jump*, continues at the number of microseconds since a fixed
-//! date. No cluster writes a revision in every microsecond, so no earlier history has come that far.
+//! but it knows the time. So its first entry, the *revision jump*, continues at the number of microseconds since a
+//! fixed date. No cluster writes a revision in every microsecond, so no earlier history has come that far.
 //!
 //! The revisions in between are a *gap*. A read at one of them, or a watch that begins at one, fails as compacted. A
 //! watch that begins before the gap has seen only what both histories share, and runs on.

@@ -51,7 +51,8 @@ pub(super) fn restore(parsed: &Parsed, bump: Option<u64>, mark_compacted: bool) 
             // A snapshot file may be restored for etcd, which makes no revision jump.
             None if mark_compacted || member.is_none() => (raised_revision(&source).await?, Revisions::Exact),
             None => {
-                // The highest revision matters only with a wrong clock, so a damaged timeline must not stop the restore.
+                // The highest revision matters only with a wrong clock, so a damaged timeline must not stop the
+                // restore.
                 let known = source.archive.highest_revision().await.unwrap_or(point.revision);
                 (point.revision, Revisions::Jump { known })
             }

@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use kvorum_admission::Account;
-use kvorum_net::bursts::Body;
+use kvorum_net::bodies::Body;
 
 use super::body::{Chunk, Interrupted, RequestBody, ResponseBody};
 use super::context::HttpContext;

@@ -16,7 +16,7 @@ use kvorum_api::descriptors::Described;
 use kvorum_api::framing::head;
 use kvorum_api::tickets::FINAL_HEADER;
 use kvorum_api::{Code, GrpcMethod, HistoryName};
-use kvorum_net::bursts::{Bodies, Body};
+use kvorum_net::bodies::{Bodies, Body};
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use kvorum_store::{Header, Reply};
 use kvorum_telemetry::audit::Requester;

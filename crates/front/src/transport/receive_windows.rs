@@ -15,7 +15,7 @@ use bytes::Buf;
 use h2::server::Connection;
 use kvorum_admission::parameters::BURST_TIME;
 use kvorum_admission::{Account, WideWindow};
-use kvorum_net::bursts::Bodies;
+use kvorum_net::bodies::Bodies;
 use tokio::time::Sleep;
 
 use super::{Flusher, GatheringSocket};

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use kvorum_admission::Account;
-use kvorum_net::bursts::Bodies;
+use kvorum_net::bodies::Bodies;
 use kvorum_net::client_socket::ClientSocket;
 use kvorum_net::gathering::GatheredWrites;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

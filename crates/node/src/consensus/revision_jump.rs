@@ -12,8 +12,8 @@ impl Consensus {
     /// Appends `jump` as the first request of a restored cluster. Call it when this member has just been elected, and
     /// has applied no request since the restore.
     ///
-    /// Does nothing if the log has a request already, because an earlier leader has then decided. Nor if the entry could
-    /// not be committed, because the voters that are known to run Kvorum are no quorum.
+    /// Does nothing if the log has a request already, because an earlier leader has then decided. Nor if the entry
+    /// could not be committed, because the voters that are known to run Kvorum are no quorum.
     pub fn propose_first_jump(&mut self, jump: RevisionJumpRequest) {
         let voters = self.voters();
         let able = voters.iter().filter(|voter| **voter == self.id() || self.runs_kvorum(**voter));
