@@ -47,8 +47,6 @@ pub struct Budget {
     pub(crate) guard: OverrunGuard,
     pub(crate) held: Apart<[AtomicUsize; Purpose::COUNT]>,
     pools: [PoolState; Pool::ALL.len()],
-    /// The sum of the connections' [wide windows](crate::WideWindow).
-    pub(crate) wide_window_bytes: AtomicUsize,
     pub(crate) reports: Reports,
 }
 
@@ -82,7 +80,6 @@ impl Budget {
             guard: OverrunGuard::new(threads),
             held: Apart::default(),
             pools: Default::default(),
-            wide_window_bytes: AtomicUsize::default(),
             reports: Reports::new(threads),
         };
         budget.update(plan, &measured);

@@ -20,7 +20,7 @@
 //!   that a small call touches no shared counter.
 //! - `budget::grants` decides who must wait, and `waiting_line` who is next.
 //! - `account` counts what one connection holds, and rejects its calls or closes it. `budget::overrun` says when.
-//! - `log_window` keeps the log short, and `wide_window` lets large requests arrive in one round trip.
+//! - `log_window` keeps the log short.
 //! - `budget::reports` tells `why` and the metrics who holds memory and who waits.
 
 #![deny(clippy::disallowed_methods)]
@@ -40,7 +40,6 @@ mod simulation;
 #[cfg(test)]
 mod tests;
 mod waiting_line;
-mod wide_window;
 
 pub use account::{
     Account, Accounts, Alert, BufferCaps, Charge, Closing, ClosingReason, Eviction, Grant, SortRejection, Wait,
@@ -50,4 +49,3 @@ pub use holdings::{Pool, Purpose};
 pub use measurement::{FilesInMemory, Measurement, PeerLimits, StoreMemory, Stranded};
 pub use plan::MemoryPlan;
 pub use waiting_line::Caller;
-pub use wide_window::WideWindow;

@@ -92,8 +92,5 @@ pub const STALL_TIME_MAX: Duration = Duration::from_secs(5);
 /// 1 MiB, which a mobile link has.
 pub const PROGRESS_PARTS: usize = 16;
 
-/// How long a connection keeps wide windows after a burst of small messages: longer than a round trip over a satellite.
-pub const BURST_TIME: Duration = Duration::from_secs(1);
-
 /// How long a write may queue in the log behind others: a fifth of what etcd logs as slow.
 pub const LOG_QUEUE_TIME: Duration = Duration::from_millis(20);

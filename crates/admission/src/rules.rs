@@ -17,8 +17,6 @@ pub(crate) enum Rule {
     SortsAreLimited,
     /// New connections wait while the open ones have used up the memory.
     ConnectionsAreLimited,
-    /// Only a few connections at a time may send large requests without a grant.
-    WideWindowsAreLimited,
     /// A share grows only while the measured process is below its ceiling.
     SharesFollowMeasurement,
     /// Cached values give way before any client does.
@@ -43,7 +41,7 @@ pub(crate) enum Rule {
 
 impl Rule {
     #[cfg(test)]
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::LargeCallsWait,
         Self::SizesAreSeparate,
         Self::CallsTakeTurns,
@@ -51,7 +49,6 @@ impl Rule {
         Self::StreamsAreLimited,
         Self::SortsAreLimited,
         Self::ConnectionsAreLimited,
-        Self::WideWindowsAreLimited,
         Self::SharesFollowMeasurement,
         Self::ValuesGiveWay,
         Self::FilesInMemoryAreLimited,

@@ -372,20 +372,6 @@ fn the_index_gets_what_connections_and_the_allocator_leave() {
 }
 
 #[test]
-fn windows_are_wide_only_while_memory_is_plentiful() {
-    let account = account();
-    let widen_all = || Vec::from_iter(std::iter::from_fn(|| account.widen(4 * MIB)));
-    let wide = widen_all();
-    assert_eq!((wide.len(), widen_all().len()), (13, 0));
-    drop(wide);
-
-    let _held = account.charge(Purpose::Transfer, 160 * MIB);
-    assert_eq!(widen_all().len(), 1);
-    let _more = account.charge(Purpose::Transfer, 13 * MIB);
-    assert_eq!(widen_all().len(), 0);
-}
-
-#[test]
 fn the_log_takes_no_more_than_the_leader_and_the_process_can_hold() {
     let budget = budget();
     for (of_leader, anonymous_mib, room_mib) in [(None, 0, 4), (Some(16), 0, 4), (Some(2), 0, 2), (None, 233, 1)] {

@@ -37,8 +37,9 @@ use crate::limits::{
 use crate::services::kv::exactly_once::{give_floor, take_ticket};
 use crate::services::watch::WatchStreams;
 use crate::transport::{
-    Call, CallRecord, ConnectionConfig, ConnectionInfo, Flusher, GatheringSocket, InflateTurns, MessageReader, Payload,
-    Port, PortContent, ReceiveWindows, Responder, Status, deadline_reached, gather,
+    Call, CallRecord, ConnectionConfig, ConnectionInfo, ConnectionWindow, Flusher, GatheringSocket, InflateTurns,
+    MessageReader, Payload, Port, PortContent, Responder, Status, StreamWindows, WideningBody, deadline_reached,
+    gather,
 };
 use crate::turning_away::{self, is_diagnosis};
 
@@ -49,6 +50,7 @@ const ACCEPTS_PER_TURN_MAX: usize = 512;
 struct ConnectionContext {
     http: HttpContext,
     bodies: Bodies,
+    windows: Rc<StreamWindows>,
     inflating: InflateTurns,
     watches: WatchStreams,
     /// Whether the connection is served even while the member looks dead.
@@ -136,14 +138,15 @@ pub async fn serve(
 async fn shake_hands(
     http: &HttpContext,
     stream: Stream,
+    windows: &Rc<StreamWindows>,
 ) -> Option<(Box<Connection<GatheringSocket, Payload>>, Flusher)> {
     let HttpContext { config, info, account, .. } = http;
     // etcd serves a TLS port that has pages with Go's HTTP server, which allows any number of pings.
     let limits_pings = !info.is_secure || info.serves == PortContent::Calls;
     let socket = ClientSocket::new(stream, limits_pings.then_some(config.keepalive.gap_min));
-    let (socket, flusher) = gather(socket, Rc::clone(account));
+    let (socket, flusher) = gather(socket, Rc::clone(account), Rc::clone(windows));
     let handshake = bursts::server_builder()
-        .initial_window_size(account.stream_window)
+        .initial_window_size(windows.wide_bytes())
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX.min(account.stream_window as usize))
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(config.concurrent_streams_max.min(CONNECTION_STREAMS_MAX))
@@ -164,7 +167,8 @@ async fn shake_hands(
 
 async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let HttpContext { dispatcher, config, .. } = &http;
-    let Some((mut connection, flusher)) = Box::pin(shake_hands(&http, stream)).await else { return };
+    let windows = StreamWindows::new(&http.account);
+    let Some((mut connection, flusher)) = Box::pin(shake_hands(&http, stream, &windows)).await else { return };
     let mut keepalive = Pinger::new(connection.ping_pong(), &config.keepalive);
     let mut shutdown_signal = dispatcher.context.core.lifecycle.watch_leaving();
     let mut shutdown = pin!(async move {
@@ -180,8 +184,9 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     // For h2 the handshake is done after the preface, and it would wait for the client's settings forever.
     let mut settings_due = Some(Box::pin(tokio::time::sleep(config.limits.preface_time)));
     let (bodies, inflating, watches, has_snapshot) = Default::default();
-    let mut connection_context = ConnectionContext { http, bodies, inflating, watches, outlasts_outage, has_snapshot };
-    let mut windows = ReceiveWindows::default();
+    let mut window = ConnectionWindow::new(&http.account);
+    let mut connection_context =
+        ConnectionContext { http, bodies, windows, inflating, watches, outlasts_outage, has_snapshot };
     let end = poll_fn(|context| {
         if !stopping && shutdown.as_mut().poll(context).is_ready() {
             stopping = true;
@@ -201,10 +206,10 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
         if keepalive.poll_unresponsive(context, || flusher.last_read()).is_ready() {
             return Poll::Ready(CloseReason::Closed);
         }
+        window.adapt(&mut connection, flusher.received_bytes(), &connection_context.bodies);
         let ended = accept(&connection_context, &mut connection, &flusher, context);
         connection_context.watches.poll(context);
-        let ConnectionContext { http, bodies, .. } = &connection_context;
-        if !ended && windows.adapt(&mut connection, &flusher, &http.account, bodies, context) {
+        if window.is_count_due(flusher.received_bytes()) {
             context.waker().wake_by_ref();
         }
         if !flusher.check_pings(|| connection.has_streams()) {
@@ -266,7 +271,8 @@ fn begin_call(
     if bursts::is_canceled(&mut respond) {
         return;
     }
-    let ConnectionContext { http, bodies, inflating, watches, outlasts_outage, has_snapshot } = connection_context;
+    let ConnectionContext { http, bodies, windows, inflating, watches, outlasts_outage, has_snapshot } =
+        connection_context;
     let HttpContext { dispatcher, config, info, account, .. } = http;
     let (head, body) = request.into_parts();
     let headers = CallHeaders::of(&head.headers);
@@ -277,7 +283,8 @@ fn begin_call(
         PortContent::Pages | PortContent::Metrics => true,
     };
     if is_page {
-        return http2::begin(http.clone(), Request::from_parts(head, bodies.add(body)), respond);
+        let body = WideningBody::new(bodies.add(body), windows);
+        return http2::begin(http.clone(), Request::from_parts(head, body), respond);
     }
     // This call has crossed the GOAWAY. A refused stream was certainly not executed, so clients repeat even a write.
     if !outlasts_outage && dispatcher.context.core.lifecycle.outages.is_silent() {
@@ -316,7 +323,7 @@ fn begin_call(
     let streaming = method.is_streaming();
     let body = if streaming { bodies.add(body) } else { Body::read_without_pause(body) };
     let frames = MessageFrames::new(config.message_bytes_max, headers.encoding, !streaming);
-    let mut messages = MessageReader::new(body, frames, account, inflating);
+    let mut messages = MessageReader::new(WideningBody::new(body, windows), frames, account, inflating);
     if account.is_full() {
         dispatcher.context.replies.fail(method, respond, EtcdError::RequestTooManyRequests);
         tokio::task::spawn_local(await_request_end(messages));

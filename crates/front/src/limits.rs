@@ -65,8 +65,11 @@ pub const NAMED_WATCHERS_MIN: usize = 10_000;
 /// How much of a traced call's request is kept, to name its keys.
 pub const TRACED_REQUEST_BYTES_MAX: usize = 1024;
 
-/// HTTP/2 flow-control window of one connection, for request bodies that do not wait for memory.
+/// HTTP/2 flow-control window of one connection, for request bodies that are being read.
 pub const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+
+/// What a stream's flow-control window grows by when its call needs more: all that the connection's window lets pass.
+pub const WIDENING_BYTES: u32 = CONNECTION_WINDOW_BYTES;
 
 /// Threads per connection thread that read values from the backend for requests whose values are not in memory.
 pub const READER_THREADS_PER_WORKER: usize = 2;

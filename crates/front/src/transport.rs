@@ -36,7 +36,7 @@ pub use incomplete_message::IncompleteMessage;
 pub use inflate_turns::InflateTurns;
 pub use payload::Payload;
 pub use port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
-pub use receive_windows::ReceiveWindows;
+pub use receive_windows::{ConnectionWindow, StreamWindows, WideningBody};
 pub use reply_channel::{ReplyPart, ReplyReceiver};
 pub use socket::{Flusher, GatheringSocket, gather};
 pub use stream_meter::StreamMeter;

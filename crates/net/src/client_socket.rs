@@ -57,12 +57,6 @@ impl ClientSocket {
         self.pings.has_frames()
     }
 
-    /// How many SETTINGS frames the client has acknowledged.
-    #[must_use]
-    pub fn acknowledged_settings(&self) -> u64 {
-        self.pings.acknowledged_settings()
-    }
-
     pub fn record_written(&mut self, bytes: &[u8]) {
         self.pings.written(bytes);
     }

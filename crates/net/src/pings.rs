@@ -15,7 +15,6 @@ const HEAD_LENGTH: usize = 9;
 const KIND_DATA: u8 = 0;
 const KIND_HEADERS: u8 = 1;
 const KIND_RESET: u8 = 3;
-const KIND_SETTINGS: u8 = 4;
 const KIND_PING: u8 = 6;
 const KIND_GO_AWAY: u8 = 7;
 const FLAG_END_STREAM: u8 = 1;
@@ -128,7 +127,6 @@ pub struct PingLimiter {
     last_stream: u32,
     /// Frames whose head has arrived.
     frames: u64,
-    acknowledged_settings: u64,
 }
 
 impl PingLimiter {
@@ -144,7 +142,6 @@ impl PingLimiter {
             strikes: 0,
             last_stream: 0,
             frames: 0,
-            acknowledged_settings: 0,
         }
     }
 
@@ -152,17 +149,7 @@ impl PingLimiter {
     #[inline]
     pub fn read(&mut self, bytes: &[u8], now: Instant) -> usize {
         let mut burst_frames = 0;
-        let Self {
-            incoming,
-            clears_strikes,
-            unchecked_pings,
-            last_ping,
-            strikes,
-            last_stream,
-            frames,
-            acknowledged_settings,
-            ..
-        } = self;
+        let Self { incoming, clears_strikes, unchecked_pings, last_ping, strikes, last_stream, frames, .. } = self;
         incoming.scan(bytes, |head| {
             *frames += 1;
             match head.kind {
@@ -178,7 +165,6 @@ impl PingLimiter {
                 KIND_HEADERS => *last_stream = head.stream.max(*last_stream),
                 KIND_DATA if head.flags & FLAG_END_STREAM == 0 => burst_frames += 1,
                 KIND_RESET => burst_frames += 1,
-                KIND_SETTINGS if head.flags & FLAG_ACK != 0 => *acknowledged_settings += 1,
                 _ => {}
             }
         });
@@ -201,11 +187,6 @@ impl PingLimiter {
     /// Whether the client has sent a whole frame after the preface.
     pub fn has_frames(&self) -> bool {
         self.frames > u64::from(self.incoming.skip > 0)
-    }
-
-    /// How many SETTINGS frames the client has acknowledged.
-    pub fn acknowledged_settings(&self) -> u64 {
-        self.acknowledged_settings
     }
 
     /// Whether there are pings to check.

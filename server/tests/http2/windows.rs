@@ -1,44 +1,48 @@
 //! The flow-control windows for the requests of a member with little memory.
 
-use kvorum_api::etcdserverpb::kv_client::KvClient;
-use kvorum_api::etcdserverpb::lease_client::LeaseClient;
 use kvorum_api::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
 use kvorum_api::framing::frame_of;
 use kvorum_testkit::client::put;
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{tools, wait};
-use tonic::transport::Endpoint;
 
 use crate::bursts::open;
 use crate::frames::*;
 
 const NARROW_BYTES: usize = 64 * 1024;
+const CONNECTION_BYTES: usize = 4 << 20;
 const FRAME_BYTES: usize = 16 * 1024;
 const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+const PADDED: u8 = 8;
 
-/// A client that counts the window updates for one stream.
+/// A client that keeps the books of its connection's window, and of one stream's. The member may announce its initial
+/// window only once.
 struct Sender {
     client: Client,
     stream: u32,
     updated_bytes: usize,
+    connection_bytes: usize,
 }
 
 impl Sender {
     fn connect(member: &Member) -> Self {
         let mut client = Client::connect_to(member.url().trim_start_matches("http://"));
         client.acknowledge();
-        Self { client, stream: 0, updated_bytes: 0 }
+        Self { client, stream: 0, updated_bytes: 0, connection_bytes: CONNECTION_BYTES }
     }
 
-    /// Sends requests in two flights, whatever their size, and returns when the windows are narrow again.
-    fn send_large(&mut self, stream: u32, method: &str, message: &[u8]) {
+    fn open(&mut self, stream: u32, method: &str) {
         (self.stream, self.updated_bytes) = (stream, 0);
         self.client.send_bytes(&open(stream, method));
+    }
+
+    /// Sends requests in two flights, whatever their size. Like the JDK's client, it waits for a WINDOW_UPDATE.
+    fn send_large(&mut self, stream: u32, method: &str, message: &[u8]) {
+        self.open(stream, method);
         let (first, rest) = message.split_at(NARROW_BYTES);
         self.send(first);
-        assert!(self.until_new_window() >= message.len());
+        self.until_updated(rest.len());
         self.send(rest);
-        assert_eq!(self.until_new_window(), NARROW_BYTES);
     }
 
     fn accept_responses(&mut self, bytes: u32) {
@@ -46,24 +50,33 @@ impl Sender {
     }
 
     fn send(&mut self, bytes: &[u8]) {
-        bytes.chunks(FRAME_BYTES).for_each(|data| self.client.send(DATA, 0, self.stream, data));
+        for data in bytes.chunks(FRAME_BYTES) {
+            while self.connection_bytes < data.len() {
+                self.next();
+            }
+            self.connection_bytes -= data.len();
+            self.client.send(DATA, 0, self.stream, data);
+        }
     }
 
-    fn until_new_window(&mut self) -> usize {
-        loop {
-            let frame = self.next();
-            if let (SETTINGS, Some(size)) = (frame.kind, frame.payload.strip_prefix(&INITIAL_WINDOW_SIZE)) {
-                self.client.send(SETTINGS, ACK, 0, &[]);
-                return number(size);
-            }
+    fn until_updated(&mut self, bytes: usize) {
+        while self.updated_bytes < bytes {
+            self.next();
         }
+    }
+
+    fn until_response(&mut self) {
+        while Some(self.next()).is_none_or(|frame| (frame.kind, frame.stream) != (DATA, self.stream)) {}
     }
 
     fn next(&mut self) -> Frame {
         let frame = self.client.next();
         assert!(![RST_STREAM, GOAWAY].contains(&frame.kind), "{:?}", frame.payload);
+        assert_ne!((frame.kind, frame.flags), (SETTINGS, 0), "the member has changed its settings");
         if (frame.kind, frame.stream) == (WINDOW_UPDATE, self.stream) {
             self.updated_bytes += number(&frame.payload);
+        } else if (frame.kind, frame.stream) == (WINDOW_UPDATE, 0) {
+            self.connection_bytes += number(&frame.payload);
         }
         frame
     }
@@ -93,6 +106,7 @@ fn the_rest_of_a_large_request_takes_one_round_trip() {
     for stream in [1, 3, 5] {
         sender.send_large(stream, "KV/Put", &frame_of(&put("key", vec![7; 1_400_000])));
         sender.client.send(DATA, END_STREAM, stream, &[]);
+        sender.until_response();
     }
     let version = || kvorum_testkit::http::post(member.url(), "/v3/kv/range", r#"{"key":"a2V5","keys_only":true}"#).1;
     kvorum_testkit::run(wait::until_value("all puts are applied", version, |reply| reply.contains(r#""version":"3""#)));
@@ -104,10 +118,8 @@ fn a_stream_gets_its_window_back_after_a_large_message() {
     let mut sender = Sender::connect(&member);
     let message = creation(500_000);
     sender.send_large(1, "Watch/Watch", &message);
-
-    while NARROW_BYTES + sender.updated_bytes <= message.len() {
-        sender.next();
-    }
+    sender.until_response();
+    assert!(sender.updated_bytes >= message.len());
 }
 
 #[test]
@@ -123,87 +135,54 @@ fn the_rest_of_a_burst_of_small_requests_takes_one_round_trip() {
     }
 }
 
-/// Each of these clients could still send 4 MiB that no budget counts.
 #[test]
-fn few_connections_are_wide_if_none_confirms_that_it_is_narrow_again() {
+fn a_stream_of_padded_frames_gets_more_window() {
     let member = small_member();
-    let message = frame_of(&put("key", vec![7; NARROW_BYTES]));
-    let mut senders: Vec<Sender> = (0..20).map(|_| Sender { stream: 1, ..Sender::connect(&member) }).collect();
-
-    let mut wide = 0;
-    for sender in &mut senders {
-        sender.client.send_bytes(&open(1, "KV/Put"));
-        let (first, rest) = message.split_at(NARROW_BYTES);
-        sender.send(first);
-
-        let (mut rest, mut is_wide) = (Some(rest), false);
-        loop {
-            let frame = sender.next();
-            if (frame.kind, frame.flags, is_wide) == (SETTINGS, 0, false) {
-                is_wide = true;
-                sender.client.send(SETTINGS, ACK, 0, &[]);
-            } else if frame.kind == HEADERS && frame.flags & END_STREAM != 0 {
-                break;
-            }
-            // A wide window needs no update.
-            if let Some(rest) = rest.take_if(|_| is_wide || sender.updated_bytes > 0) {
-                sender.client.send(DATA, END_STREAM, 1, rest);
-            }
-        }
-        wide += usize::from(is_wide);
+    let mut sender = Sender::connect(&member);
+    sender.open(1, "Lease/LeaseKeepAlive");
+    let padded = [&[255], &renewal()[..], &[0; 255]].concat();
+    for _ in 0..NARROW_BYTES / padded.len() {
+        sender.client.send(DATA, PADDED, 1, &padded);
     }
-    // An empty budget has room for 13. The connections themselves take some of it.
-    assert_eq!(wide, 12);
-}
-
-/// The member stops reading from a client that takes no responses. No budget counts what that client has sent.
-#[test]
-fn few_connections_get_wide_while_their_requests_stay_unread() {
-    let member = small_member();
-    let renewals = renewal().repeat(100_000);
-    let (first, rest) = renewals.split_at(NARROW_BYTES);
-
-    let stall_if_wide = |_| {
-        let mut sender = Sender { stream: 1, ..Sender::connect(&member) };
-        sender.accept_responses(500_000);
-        sender.client.send_bytes(&open(1, "Lease/LeaseKeepAlive"));
-        sender.send(first);
-
-        // All responses are as long as the first. The member has chosen the window before it sends the last one.
-        let (mut responses, mut is_wide) = (Vec::new(), false);
-        while responses.is_empty() || responses.len() / (5 + number(&responses[1..5])) < first.len() / renewal().len() {
-            let frame = sender.next();
-            is_wide |= (frame.kind, frame.flags) == (SETTINGS, 0);
-            responses.extend(frame.payload.iter().filter(|_| frame.kind == DATA));
-        }
-
-        is_wide.then(|| {
-            sender.client.send(SETTINGS, ACK, 0, &[]);
-            sender.send(rest);
-            sender
-        })
-    };
-
-    let mut stalled = Vec::from_iter((0..10).filter_map(stall_if_wide));
-    assert_eq!(Vec::from_iter(stalled.iter_mut().map(Sender::until_new_window)), [NARROW_BYTES; 10]);
-    stalled.extend((0..10).filter_map(stall_if_wide));
-    assert!(stalled.len() <= 13, "{} connections have got wide windows", stalled.len());
+    sender.until_updated(NARROW_BYTES);
 }
 
 #[test]
-fn a_stream_that_is_not_read_leaves_room_for_the_other_calls_of_its_connection() {
+fn a_stream_begins_with_a_narrow_window_that_small_requests_do_not_widen() {
     let member = small_member();
-    kvorum_testkit::run(async {
-        let endpoint = Endpoint::from_shared(member.url().to_owned()).expect("a member's URL is valid");
-        let channel = endpoint.initial_stream_window_size(NARROW_BYTES as u32).connect_lazy();
-        let renewals = futures_util::stream::repeat(LeaseKeepAliveRequest { id: i64::MAX });
-        let _unread = LeaseClient::new(channel.clone()).lease_keep_alive(renewals).await.expect("the stream opens");
+    let mut client = Client::connect_to(member.url().trim_start_matches("http://"));
+    let settings = client.next();
+    let window = settings.payload.chunks(6).find_map(|setting| setting.strip_prefix(&INITIAL_WINDOW_SIZE));
+    assert_eq!((settings.kind, window.map(number)), (SETTINGS, Some(NARROW_BYTES)));
 
-        // Each large put widens the window of the renewals too.
-        let mut kv = KvClient::new(channel);
-        for _ in 0..20 {
-            let answered = tokio::time::timeout(wait::LONG, kv.put(put("key", vec![7; 1_000_000]))).await;
-            answered.expect("the put is answered").expect("the put succeeds");
-        }
-    });
+    let mut sender = Sender::connect(&member);
+    sender.open(1, "Watch/Watch");
+    sender.send(&creation(1_000));
+    sender.until_response();
+    sender.send(&creation(1_000));
+    sender.until_response();
+    assert_eq!(sender.updated_bytes, 0);
+}
+
+/// The member stops reading a stream whose client takes no responses.
+#[test]
+fn streams_that_are_not_read_count_as_memory_and_leave_room_for_the_other_calls_of_their_connection() {
+    const STREAMS: u32 = 8;
+    let member = small_member();
+    let mut sender = Sender::connect(&member);
+    sender.accept_responses(4 * NARROW_BYTES as u32);
+    let streams = || (0..STREAMS).map(|number| 2 * number + 1);
+    let held = || kvorum_testkit::http::metric(member.url(), "kvorum_memory_calls_bytes").expect("a gauge");
+
+    let renewals = renewal().repeat(4_000_000 / renewal().len());
+    streams().for_each(|stream| sender.send_large(stream, "Lease/LeaseKeepAlive", &renewals));
+    let is_charged = |bytes: &f64| *bytes > f64::from(STREAMS) * 3_000_000.0;
+    kvorum_testkit::run(wait::until_value("the requests are charged", held, is_charged));
+
+    sender.send_large(2 * STREAMS + 1, "KV/Put", &frame_of(&put("key", vec![7; 1_000_000])));
+    sender.client.send(DATA, END_STREAM, sender.stream, &[]);
+    sender.until_response();
+
+    streams().for_each(|stream| sender.client.send(RST_STREAM, 0, stream, &[0; 4]));
+    kvorum_testkit::run(wait::until_value("the charge ends", held, |bytes| *bytes < 1_000_000.0));
 }

@@ -163,7 +163,7 @@ impl Account {
 
     fn close(&self, closing: Closing) {
         self.progress.closing.set(Some(closing));
-        self.connection.borrow().wake_by_ref();
+        self.wake_connection();
     }
 
     /// Returns for how long the client has stalled.

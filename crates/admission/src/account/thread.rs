@@ -62,8 +62,6 @@ impl Accounts {
             holdings: Default::default(),
             unread_event_bytes: Cell::default(),
             paused_streams: Cell::default(),
-            arriving_requests: Cell::default(),
-            streamed_bytes: Cell::default(),
             progress: Progress::new(self.sweeps.get()),
             connection: RefCell::new(Waker::noop().clone()),
         })

@@ -13,7 +13,7 @@ use super::member::{Entry, Member};
 use super::mix::{Call, MIB};
 use super::process::Block;
 use crate::parameters::{CONNECTION_BYTES, SMALL_HOLDING_BYTES, SMALL_WRITE_BYTES, WAITING_CALL_BYTES};
-use crate::{Account, Charge, Grant, Pool, Purpose, WideWindow};
+use crate::{Account, Charge, Grant, Pool, Purpose};
 
 /// The sizes of the server.
 const CONNECTION_WINDOW_BYTES: usize = 4 * MIB as usize;
@@ -41,9 +41,6 @@ pub(super) struct Connection {
     is_stalled: bool,
     buffers: RefCell<Block>,
     watchers: RefCell<(Charge, Block)>,
-    /// Kept while a large request arrives or waits, with what the client may still send unasked.
-    wide: RefCell<Option<(WideWindow, usize)>>,
-    large_requests: Cell<usize>,
     /// How long its last write was in the log.
     pub(super) time_in_log: Cell<Duration>,
     /// How many of its calls have waited for a grant.
@@ -76,8 +73,6 @@ impl Connection {
             buffers: member.process.allocate(thread, IDLE_CONNECTION_BYTES).into(),
             watchers: (account.charge(Purpose::Stream, 0), member.process.allocate(thread, 0)).into(),
             account,
-            wide: RefCell::default(),
-            large_requests: Cell::default(),
             time_in_log: Cell::default(),
             waits: Cell::default(),
             further_round_trips: Cell::default(),
@@ -140,15 +135,8 @@ impl Connection {
     async fn receive(&self, bytes: usize) -> Result<(Charge, Block), Failure> {
         let account = &self.account;
         let window = account.stream_window as usize;
-        let unasked_bytes = match &mut *self.wide.borrow_mut() {
-            Some((_, left)) if bytes > window && *left >= bytes => {
-                *left -= bytes;
-                bytes
-            }
-            _ => bytes.min(window),
-        };
         let mut block = self.member.process.allocate(self.thread, 0);
-        self.read(unasked_bytes, &mut block).await;
+        self.read(bytes.min(window), &mut block).await;
         block.grow(WAITING_CALL_BYTES);
         account.record_accepted(1);
         if account.is_full() {
@@ -160,16 +148,10 @@ impl Connection {
             return if account.must_drop_request() { Err(Failure::TooManyRequests) } else { Ok((request, block)) };
         }
 
-        self.large_requests.update(|count| count + 1);
-        let request = self.receive_rest(bytes, bytes - unasked_bytes, &mut block).await;
-        self.large_requests.update(|count| count - 1);
-        if self.large_requests.get() == 0 {
-            self.wide.take();
-        }
-        Ok((request?, block))
+        Ok((self.receive_rest(bytes, &mut block).await?, block))
     }
 
-    async fn receive_rest(&self, bytes: usize, rest_bytes: usize, block: &mut Block) -> Result<Charge, Failure> {
+    async fn receive_rest(&self, bytes: usize, block: &mut Block) -> Result<Charge, Failure> {
         let account = &self.account;
         let window = account.stream_window as usize;
         let grant = account.grant(Pool::Memory, bytes);
@@ -180,22 +162,13 @@ impl Connection {
         let _arriving = self.granted(grant).await;
         drop(paused);
 
-        if self.wide.borrow().is_none() {
-            self.wide.replace(account.widen(CONNECTION_WINDOW_BYTES).map(|wide| (wide, CONNECTION_WINDOW_BYTES)));
+        for flight in (window..bytes).step_by(CONNECTION_WINDOW_BYTES) {
+            self.further_round_trips.update(|count| count + 1);
+            self.travel().await;
+            self.read((bytes - flight).min(CONNECTION_WINDOW_BYTES), block).await;
         }
-
-        // Large requests are simulated in at most four steps.
-        let round_trips = if self.wide.borrow().is_some() { 1 } else { rest_bytes.div_ceil(window) };
-        self.further_round_trips.update(|count| count + round_trips);
-        let steps = round_trips.min(4);
-        for step in 0..steps {
-            if !self.round_trip.is_zero() {
-                sleep(self.round_trip * (round_trips / steps) as u32).await;
-            }
-            self.read(rest_bytes / steps, block).await;
-            if self.is_stalled && step + 1 == steps {
-                pending::<()>().await;
-            }
+        if self.is_stalled {
+            pending::<()>().await;
         }
         Ok(account.charge(Purpose::Served, bytes))
     }

@@ -109,8 +109,7 @@ async fn call_once(member: &Member, connection: &Connection) {
     let (Call::Put { bytes, .. } | Call::Get { bytes }) = flood.call else { return };
     sleep(flood.delay + flood.round_trip + QUIET_INTERVAL).await;
 
-    // Each of those holders may first send its request through a narrow window.
-    let sending = flood.round_trip * bytes.div_ceil(connection.account.stream_window as usize) as u32;
+    // Each of those holders may first send the rest of its request.
     let grant = connection.account.grant(crate::Pool::Memory, bytes);
-    member.check(timeout(LARGE_WAIT_MAX + 2 * sending, grant).await.is_ok(), Fault::LargeCallStarved);
+    member.check(timeout(LARGE_WAIT_MAX + 2 * flood.round_trip, grant).await.is_ok(), Fault::LargeCallStarved);
 }

@@ -35,13 +35,6 @@ fn needed_for(rule: Rule) -> (Mix, Fault) {
         Rule::StreamsAreLimited => (Mix::plain(Call::Watch { bytes: 300 * MIB as usize }, 1, 1), NeedlessClosing),
         Rule::SortsAreLimited => (Mix::plain(Call::Sort { bytes: 200 * MIB as usize }, 8, 1), AboveLimit),
         Rule::ConnectionsAreLimited => (Mix::plain(Call::Watch { bytes: 400 }, 9_000, 1), NeedlessClosing),
-        Rule::WideWindowsAreLimited => (
-            Mix::plain(LARGE_PUT, 100, 3).with(|mix| {
-                mix.floods[0].rounds = 5;
-                mix.machine.disk_bytes_per_second = 400 * MIB;
-            }),
-            OrdinaryLoadFailed,
-        ),
         Rule::SharesFollowMeasurement => {
             (Mix::plain(LARGE_GET, 300, 1).with(|mix| mix.machine.program_bytes = 180 * MIB), NeedlessClosing)
         }

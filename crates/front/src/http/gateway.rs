@@ -444,7 +444,8 @@ impl RequestMessages {
             if let Some(value) = value {
                 return Poll::Ready(Some(Ok(value)));
             }
-            let granted = self.incomplete.poll_grant(bytes, self.grant_bytes, context)?;
+            // What has arrived will be in memory twice. So the grant also comes before HTTP/2 widens the stream.
+            let granted = self.incomplete.poll_grant(2 * bytes, self.grant_bytes, context)?;
             self.incomplete.check(bytes, context)?;
             ready!(granted);
             match ready!(self.body.as_mut().poll_next(context)) {

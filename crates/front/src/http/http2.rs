@@ -12,15 +12,14 @@ use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use kvorum_admission::Account;
-use kvorum_net::bodies::Body;
 
 use super::body::{Chunk, Interrupted, RequestBody, ResponseBody};
 use super::context::HttpContext;
 use super::router::answer;
-use crate::transport::Payload;
+use crate::transport::{Payload, WideningBody};
 
 /// Answers a request that is not a gRPC call, in its own task.
-pub fn begin(context: HttpContext, request: Request<Body>, mut respond: SendResponse<Payload>) {
+pub fn begin(context: HttpContext, request: Request<WideningBody>, mut respond: SendResponse<Payload>) {
     tokio::task::spawn_local(async move {
         let (head, body) = request.into_parts();
         if context.ignores(&head) {
@@ -43,7 +42,7 @@ pub fn begin(context: HttpContext, request: Request<Body>, mut respond: SendResp
     });
 }
 
-fn received(mut body: Body) -> RequestBody {
+fn received(mut body: WideningBody) -> RequestBody {
     Box::pin(futures_util::stream::poll_fn(move |context| body.poll_data(context).map_err(|_| Interrupted)))
 }
 

@@ -16,7 +16,7 @@ use kvorum_api::descriptors::Described;
 use kvorum_api::framing::head;
 use kvorum_api::tickets::FINAL_HEADER;
 use kvorum_api::{Code, GrpcMethod, HistoryName};
-use kvorum_net::bodies::{Bodies, Body};
+use kvorum_net::bodies::Bodies;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use kvorum_store::{Header, Reply};
 use kvorum_telemetry::audit::Requester;
@@ -28,6 +28,7 @@ use super::incomplete_message::IncompleteMessage;
 use super::inflate_turns::{InflateTurns, Turn};
 use super::message_boundaries::MessageBoundaries;
 use super::payload::Payload;
+use super::receive_windows::WideningBody;
 use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 use super::stream_meter::StreamMeter;
 use crate::limits::{COUNTED_REQUEST_BYTES_MIN, STREAM_BYTES};
@@ -390,7 +391,7 @@ enum MessageSource {
 
 impl MessageReader {
     /// A request that has arrived only in part counts as memory of its connection, in `account`.
-    pub fn new(body: Body, frames: MessageFrames, account: &Rc<Account>, inflating: &InflateTurns) -> Self {
+    pub fn new(body: WideningBody, frames: MessageFrames, account: &Rc<Account>, inflating: &InflateTurns) -> Self {
         let incomplete = IncompleteMessage::new(account);
         let body = FramedBody { body, frames, ended: false, incomplete, inflating: inflating.clone(), turn: None };
         Self { source: MessageSource::Connection(body), counted: None }
@@ -404,10 +405,10 @@ impl MessageReader {
     /// Prepares a reader for a pause, in which its body may collect many small frames.
     pub fn pausable(self, bodies: &Bodies) -> Self {
         let MessageSource::Connection(framed) = self.source else { return self };
-        Self { source: MessageSource::Connection(FramedBody { body: bodies.adopt(framed.body), ..framed }), ..self }
+        Self { source: MessageSource::Connection(FramedBody { body: framed.body.pausable(bodies), ..framed }), ..self }
     }
 
-    /// Counts the requests of a streaming call in the gRPC metrics, and reports their size for HTTP/2 flow control.
+    /// Counts the requests of a streaming call in the gRPC metrics.
     pub fn count_in(&mut self, metrics: &Arc<Metrics>, method: GrpcMethod) {
         self.counted = Some((Arc::clone(metrics), method));
     }
@@ -421,9 +422,6 @@ impl MessageReader {
         // As in etcd, the end of the stream counts like a message.
         if let (Poll::Ready(_), Some((metrics, method))) = (&polled, &self.counted) {
             metrics.grpc.received(*method);
-            if let (Poll::Ready(Some(Ok(message))), MessageSource::Connection(body)) = (&polled, &self.source) {
-                body.incomplete.account().record_streamed(HEAD_BYTES + message.len());
-            }
         }
         polled
     }
@@ -458,7 +456,7 @@ impl MessageReader {
 
 /// A request body with length-prefixed messages.
 struct FramedBody {
-    body: Body,
+    body: WideningBody,
     frames: MessageFrames,
     ended: bool,
     incomplete: IncompleteMessage,
@@ -600,7 +598,8 @@ mod tests {
 
             let held = crate::test_account::open().charge(Purpose::Transfer, held_bytes);
             let frames = MessageFrames::new(2 << 20, Some(&HeaderValue::from_static("gzip")), true);
-            let body = Body::read_without_pause(request.into_body());
+            let body = kvorum_net::bodies::Body::read_without_pause(request.into_body());
+            let body = WideningBody::new(body, &crate::transport::StreamWindows::new(held.account()));
             let mut messages = MessageReader::new(body, frames, held.account(), &InflateTurns::default());
             let message = poll_fn(|context| messages.poll_message(context));
             let message = tokio::time::timeout(std::time::Duration::from_secs(1), message);

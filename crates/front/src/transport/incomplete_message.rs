@@ -26,23 +26,7 @@ pub struct IncompleteMessage {
 enum State {
     Ungranted,
     Paused(Box<Pause>),
-    Granted { _arrival: Arrival },
-}
-
-/// A message that has its grant, and is being read.
-struct Arrival(Rc<Account>);
-
-impl Arrival {
-    fn begin(account: &Rc<Account>) -> Self {
-        account.record_arrival(true);
-        Self(Rc::clone(account))
-    }
-}
-
-impl Drop for Arrival {
-    fn drop(&mut self) {
-        self.0.record_arrival(false);
-    }
+    Granted,
 }
 
 /// A message that is not read until it has its grant.
@@ -80,7 +64,7 @@ impl IncompleteMessage {
         match self.state {
             State::Ungranted => self.held.account().is_full(),
             State::Paused(_) => false,
-            State::Granted { .. } => self.held.account().is_at_cap(),
+            State::Granted => self.held.account().is_at_cap(),
         }
     }
 
@@ -90,7 +74,7 @@ impl IncompleteMessage {
     }
 
     pub fn is_granted(&self) -> bool {
-        matches!(self.state, State::Granted { .. })
+        matches!(self.state, State::Granted)
     }
 
     /// Waits until more may be read of a message whose length is in the range from `bytes_min` to `bytes_max`.
@@ -112,7 +96,7 @@ impl IncompleteMessage {
 
         if let State::Paused(pause) = &mut self.state {
             self.held = ready!(Pin::new(&mut pause.grant).poll(context));
-            self.state = State::Granted { _arrival: Arrival::begin(self.held.account()) };
+            self.state = State::Granted;
         }
         Poll::Ready(Ok(()))
     }

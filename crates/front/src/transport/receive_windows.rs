@@ -1,151 +1,149 @@
 //! The HTTP/2 flow-control windows for the requests of one connection.
 //!
-//! A stream's window is narrow, so that a burst of large requests stays in its clients until memory is granted. But a
-//! put of 1.4 MB needs 22 round trips through a window of 64 KiB. So while a granted request arrives, the window is
-//! wide, and the rest of the request takes one round trip. The window is also wide after a burst of small messages on
-//! streams, such as creations of watches.
+//! A stream begins with a narrow window, so that a burst of large requests stays in its clients until memory is
+//! granted. But a put of 1.4 MB needs 22 round trips through a window of 64 KiB. So a stream is *widened*, once, when
+//! its call has read most of the first window and waits for more. A large request is read that far only with a grant.
 //!
-//! h2 can only change the windows of all streams together. The connection's window then bounds what its other streams
-//! send unasked, and the budget limits how many connections are wide.
+//! h2 can only change the windows of all streams together, by SETTINGS. That cannot be undone safely, because .NET and
+//! Go's `net/http` still send what they have deducted from the old window. And the JDK's client wakes only for a
+//! WINDOW_UPDATE. So h2 takes every stream for wide from the beginning, and the socket hides [`WIDENING_BYTES`] from
+//! the client: it deducts them from h2's SETTINGS, and sends them later, in a WINDOW_UPDATE of its own.
+//!
+//! Unread requests take nothing from the connection's window, so no stream waits for another one. They count as memory
+//! of the connection instead.
 
-use std::pin::Pin;
-use std::task::Context;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::task::{Context, Poll};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
+use h2::StreamId;
 use h2::server::Connection;
-use kvorum_admission::parameters::BURST_TIME;
-use kvorum_admission::{Account, WideWindow};
-use kvorum_net::bodies::Bodies;
-use tokio::time::Sleep;
+use kvorum_admission::{Account, Charge, Purpose};
+use kvorum_net::bodies::{Bodies, Body};
 
-use super::{Flusher, GatheringSocket};
-use crate::limits::CONNECTION_WINDOW_BYTES;
+use crate::limits::{CONNECTION_WINDOW_BYTES, WIDENING_BYTES};
 
 /// Keeps the connection's window below HTTP/2's maximum of 2 GiB.
-const PAUSED_BYTES_MAX: u32 = 1 << 30;
+const UNREAD_BYTES_MAX: usize = 1 << 30;
 
-pub struct ReceiveWindows {
-    width: Width,
-    /// Kept until the member has read what the client has sent through wide windows.
-    permit: Option<WideWindow>,
-    /// Runs for [`BURST_TIME`] after each burst.
-    burst: Option<Pin<Box<Sleep>>>,
-    /// [`Bodies::unread_bytes`], as far as wide windows may have let them in.
-    unread_bytes: usize,
-    /// [`Flusher::received_bytes`] when `unread_bytes` was counted.
+/// Counting the unread requests visits every stream, so it is done once for so many received bytes. That is early
+/// enough to leave most of the connection's window to the calls that read.
+const COUNT_INTERVAL_BYTES: u64 = CONNECTION_WINDOW_BYTES as u64 / 8;
+
+/// The layout of frames (RFC 9113, 4.1, 6.5 and 6.9).
+const FRAME_HEAD_BYTES: usize = 9;
+const SETTING_BYTES: usize = 6;
+const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+const WINDOW_UPDATE_HEAD: [u8; 5] = [0, 0, 4, 8, 0];
+
+/// The windows of a connection's streams, which its socket and its calls share.
+pub struct StreamWindows {
+    account: Rc<Account>,
+    /// The streams whose WINDOW_UPDATE is not written yet.
+    due: RefCell<Vec<StreamId>>,
+}
+
+impl StreamWindows {
+    pub fn new(account: &Rc<Account>) -> Rc<Self> {
+        Rc::new(Self { account: Rc::clone(account), due: RefCell::default() })
+    }
+
+    /// The initial window to set in h2.
+    pub fn wide_bytes(&self) -> u32 {
+        self.account.stream_window + WIDENING_BYTES
+    }
+
+    /// The SETTINGS frame to send in place of h2's.
+    pub(super) fn narrow(&self, settings: &[u8]) -> Vec<u8> {
+        let mut frame = settings.to_vec();
+        let mut settings = frame[FRAME_HEAD_BYTES..].chunks_exact_mut(SETTING_BYTES);
+        let window = settings.find(|setting| setting.starts_with(&INITIAL_WINDOW_SIZE)).expect("h2 has a window");
+        window[INITIAL_WINDOW_SIZE.len()..].copy_from_slice(&self.account.stream_window.to_be_bytes());
+        frame
+    }
+
+    /// Passes the WINDOW_UPDATE frames that are due to `write`.
+    #[inline]
+    pub(super) fn write_updates(&self, mut write: impl FnMut(&[u8])) {
+        for stream in self.due.take() {
+            write(&[&WINDOW_UPDATE_HEAD[..], &stream.as_u32().to_be_bytes(), &WIDENING_BYTES.to_be_bytes()].concat());
+        }
+    }
+}
+
+/// The body of a request, which widens its stream when the reader needs more than the first window.
+pub struct WideningBody {
+    body: Body,
+    /// `None` once the stream is widened.
+    windows: Option<Rc<StreamWindows>>,
+}
+
+impl WideningBody {
+    #[inline]
+    pub fn new(body: Body, windows: &Rc<StreamWindows>) -> Self {
+        Self { body, windows: Some(Rc::clone(windows)) }
+    }
+
+    /// See [`Bodies::adopt`].
+    pub fn pausable(self, bodies: &Bodies) -> Self {
+        Self { body: bodies.adopt(self.body), ..self }
+    }
+
+    /// The next data; `None` at the end.
+    #[inline]
+    pub fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, h2::Error>>> {
+        let polled = self.body.poll_data(context);
+        // A client may keep the last quarter of the narrowest window unused, because no full frame fits into it.
+        if let (Poll::Pending, Some(windows)) = (&polled, &self.windows)
+            && let Some(stream) = self.body.stream_that_has_used(windows.account.stream_window as usize / 4 * 3)
+        {
+            windows.due.borrow_mut().push(stream);
+            windows.account.wake_connection();
+            self.windows = None;
+        }
+        polled
+    }
+
+    pub fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+/// Keeps the connection's window free of unread requests.
+pub struct ConnectionWindow {
+    unread: Charge,
+    /// What the connection had received when the unread requests were last counted.
     counted_at_bytes: u64,
-    /// The SETTINGS frames that the member has sent, including that of the handshake.
-    sent_settings: u64,
-    connection_bytes: u32,
+    added_bytes: usize,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Width {
-    Narrow,
-    Wide,
-    /// The member has sent SETTINGS with the narrow window. Streams stay wide until the client acknowledges that frame.
-    Narrowing,
-}
-
-impl Default for ReceiveWindows {
-    fn default() -> Self {
-        Self {
-            width: Width::Narrow,
-            permit: None,
-            burst: None,
-            unread_bytes: 0,
-            counted_at_bytes: 0,
-            sent_settings: 1,
-            connection_bytes: CONNECTION_WINDOW_BYTES,
-        }
-    }
-}
-
-impl ReceiveWindows {
-    /// Adapts the windows to the connection's requests. Returns whether h2 has a new frame to send.
-    ///
-    /// Call this after each poll of the connection. h2 rejects a setting while the last one is unacknowledged, and the
-    /// acknowledgement leads to another poll.
-    #[inline]
-    pub fn adapt(
-        &mut self,
-        connection: &mut Connection<GatheringSocket, impl Buf>,
-        socket: &Flusher,
-        account: &Account,
-        bodies: &Bodies,
-        context: &mut Context<'_>,
-    ) -> bool {
-        if self.width == Width::Narrowing
-            && socket.acknowledged_settings() >= self.sent_settings
-            && bodies.reopen_windows(account.stream_window)
-        {
-            self.width = Width::Narrow;
-        }
-
-        // The member stops reading a stream whose client takes no responses. While that stream is wide, it can fill the
-        // connection's whole window.
-        self.count_unread(socket, account, bodies);
-        let is_clogged = self.unread_bytes >= CONNECTION_WINDOW_BYTES as usize / 2;
-
-        let paused_bytes = account.paused_window().min(PAUSED_BYTES_MAX);
-        let is_in_burst = self.is_in_burst(account, context);
-        let wants_wide = (account.has_arriving_request() || is_in_burst) && paused_bytes == 0 && !is_clogged;
-        if wants_wide && self.permit.is_none() {
-            self.permit = account.widen(CONNECTION_WINDOW_BYTES as usize);
-        }
-
-        let change = match (self.width, wants_wide && self.permit.is_some()) {
-            (Width::Narrow | Width::Narrowing, true) => Some((Width::Wide, CONNECTION_WINDOW_BYTES)),
-            (Width::Wide, false) => Some((Width::Narrowing, account.stream_window)),
-            _ => None,
-        };
-        let mut has_changed = false;
-        if let Some((width, bytes)) = change
-            && connection.set_initial_window_size(bytes).is_ok()
-        {
-            self.width = width;
-            self.sent_settings += 1;
-            has_changed = true;
-        }
-        if self.width == Width::Narrow && paused_bytes == 0 && self.unread_bytes <= account.stream_window as usize {
-            self.permit = None;
-        }
-
-        // Requests that are not being read must not take the window of the others. With wide windows, they would take
-        // the addition too.
-        let added_bytes = match self.width {
-            Width::Wide => 0,
-            Width::Narrow if is_clogged => paused_bytes + CONNECTION_WINDOW_BYTES,
-            Width::Narrow | Width::Narrowing => paused_bytes,
-        };
-        let connection_bytes = CONNECTION_WINDOW_BYTES + added_bytes;
-        if std::mem::replace(&mut self.connection_bytes, connection_bytes) != connection_bytes {
-            connection.set_target_window_size(connection_bytes);
-        }
-        has_changed
+impl ConnectionWindow {
+    pub fn new(account: &Rc<Account>) -> Self {
+        Self { unread: account.charge(Purpose::Call, 0), counted_at_bytes: 0, added_bytes: 0 }
     }
 
-    /// Updates `unread_bytes`. That visits every stream of the connection, so a connection with wide windows does it
-    /// only once for each `stream_window` bytes that it receives.
+    /// Whether [`Self::adapt`] must be called, even if the client sends nothing more.
     #[inline]
-    fn count_unread(&mut self, socket: &Flusher, account: &Account, bodies: &Bodies) {
-        if self.permit.is_none() {
-            return;
-        }
-        let received_bytes = socket.received_bytes();
-        if self.width == Width::Narrow || received_bytes - self.counted_at_bytes >= account.stream_window.into() {
-            (self.unread_bytes, self.counted_at_bytes) = (bodies.unread_bytes(), received_bytes);
-        }
+    pub fn is_count_due(&self, received_bytes: u64) -> bool {
+        received_bytes - self.counted_at_bytes >= COUNT_INTERVAL_BYTES
     }
 
-    /// Whether the client's last burst of requests was less than [`BURST_TIME`] ago.
-    /// The connection's task is woken after that time, so that it narrows the windows.
+    /// Call this before each poll of the connection. The calls have then had their turn to read what has arrived.
     #[inline]
-    fn is_in_burst(&mut self, account: &Account, context: &mut Context<'_>) -> bool {
-        if account.take_burst() {
-            self.burst = Some(Box::pin(tokio::time::sleep(BURST_TIME)));
+    pub fn adapt<T, B: Buf>(&mut self, connection: &mut Connection<T, B>, received_bytes: u64, bodies: &Bodies)
+    where
+        T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
+    {
+        if self.is_count_due(received_bytes) {
+            self.counted_at_bytes = received_bytes;
+            bodies.count_unread();
         }
-        self.burst = self.burst.take().and_then(|mut end| end.as_mut().poll(context).is_pending().then_some(end));
-        self.burst.is_some()
+
+        let unread_bytes = bodies.unread_bytes().min(UNREAD_BYTES_MAX);
+        if std::mem::replace(&mut self.added_bytes, unread_bytes) != unread_bytes {
+            connection.set_target_window_size(CONNECTION_WINDOW_BYTES + unread_bytes as u32);
+        }
+        self.unread.set(unread_bytes.saturating_sub(self.unread.account().paused_bytes()));
     }
 }

@@ -15,10 +15,10 @@ use kvorum_net::client_socket::ClientSocket;
 use kvorum_net::gathering::GatheredWrites;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::payload;
+use super::{StreamWindows, payload};
 use crate::limits::GO_AWAY_MILLISECONDS;
 
-/// The half that h2 owns. Its `poll_flush` does nothing; [`Flusher::poll_flush`] sends the data.
+/// The half that h2 owns. Its `poll_flush` sends nothing; [`Flusher::poll_flush`] does.
 pub struct GatheringSocket(Rc<RefCell<SocketState>>);
 
 /// The half that the connection's task keeps, to send the gathered writes.
@@ -27,13 +27,17 @@ pub struct Flusher(Rc<RefCell<SocketState>>);
 struct SocketState {
     socket: ClientSocket,
     account: Rc<Account>,
+    windows: Rc<StreamWindows>,
+    /// Whether h2 has written its SETTINGS, which are its first frame.
+    has_settings: bool,
     writes: GatheredWrites,
     received_bytes: u64,
 }
 
 /// Splits a socket into the half for h2 and the half for the connection's task.
-pub fn gather(socket: ClientSocket, account: Rc<Account>) -> (GatheringSocket, Flusher) {
-    let state = SocketState { socket, account, writes: GatheredWrites::default(), received_bytes: 0 };
+pub fn gather(socket: ClientSocket, account: Rc<Account>, windows: Rc<StreamWindows>) -> (GatheringSocket, Flusher) {
+    let writes = GatheredWrites::default();
+    let state = SocketState { socket, account, windows, has_settings: false, writes, received_bytes: 0 };
     let state = Rc::new(RefCell::new(state));
     (GatheringSocket(Rc::clone(&state)), Flusher(state))
 }
@@ -61,11 +65,6 @@ impl Flusher {
     /// Whether the client has sent any frame after the preface.
     pub fn has_frames(&self) -> bool {
         self.0.borrow().socket.has_frames()
-    }
-
-    /// See [`ClientSocket::acknowledged_settings`].
-    pub fn acknowledged_settings(&self) -> u64 {
-        self.0.borrow().socket.acknowledged_settings()
     }
 
     /// Checks the pings received since the last call; `has_calls` says whether calls are in progress. Returns false if
@@ -112,6 +111,7 @@ impl SocketState {
         self.socket.record_written(bytes);
         match payload::claim(bytes) {
             Some(piece) => self.writes.share(piece),
+            None if !std::mem::replace(&mut self.has_settings, true) => self.writes.copy(&self.windows.narrow(bytes)),
             None => self.writes.copy(bytes),
         }
     }
@@ -156,7 +156,10 @@ impl AsyncWrite for GatheringSocket {
         true
     }
 
+    /// h2 flushes in each of its turns, and never within a frame or a block of headers. So other frames fit in here.
     fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let SocketState { windows, writes, .. } = &mut *self.0.borrow_mut();
+        windows.write_updates(|frame| writes.copy(frame));
         Poll::Ready(Ok(()))
     }
 
