@@ -735,6 +735,7 @@ async fn members_form_a_cluster_over_tls_and_reject_an_untrusted_member() {
     stranger.config.listen.listen_peer_urls.clone_from(&second.config.listen.listen_peer_urls);
     stranger.config.listen.initial_advertise_peer_urls.clone_from(&second.config.listen.listen_peer_urls);
     stranger.config.cluster.initial_cluster.clone_from(&second.config.cluster.initial_cluster);
+    stranger.config.cluster.wait_for_founders = false;
     for member in [&mut *first, &mut stranger, &mut *third] {
         member.begin().expect("a member starts");
     }
