@@ -99,7 +99,7 @@ impl<'a> Write<'a> {
             };
             let ticket = match &self.doubt {
                 Some(doubt) => Some(Ticket { is_repetition: true, ..doubt.ticket }),
-                None => member.tickets().issue().filter(|_| self.refusals <= RENEWALS_MAX),
+                None => member.tickets().issue().await.filter(|_| self.refusals <= RENEWALS_MAX),
             };
             let Some(ticket) = ticket else {
                 let answer = pool.unary_at(&member, head, self.message.clone()).await;
@@ -166,7 +166,7 @@ impl<'a> Write<'a> {
             Some(false) if error.is(EtcdError::NotCapable) => Ending::TicketRefused(error),
             // Another program has rejected the method.
             None if error.sent() == Sent::Refused && error.code() != Code::Unavailable => {
-                member.tickets().give_up();
+                member.tickets().record_closed_route();
                 Ending::TicketRefused(error)
             }
             _ => Ending::Failed(error),

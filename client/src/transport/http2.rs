@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use h2::client::{Connection, ResponseFuture, SendRequest};
 use h2::{Ping, Reason, RecvStream, SendStream};
-use kvorum_api::tickets::{FINAL_HEADER, FLOOR_HEADER};
+use kvorum_api::tickets::{FINAL_HEADER, FLOOR_HEADER, PROBE_PATH};
 use kvorum_net::failure::{ConnectionFailure, FailureKind, kind_of};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -256,6 +256,18 @@ impl HttpConnection {
 
     pub fn tickets(&self) -> &Tickets {
         &self.shared.tickets
+    }
+
+    /// Whether a member answers a call for tickets that has no request. The call does not count as one of the program.
+    pub async fn probe_ticket_route(&self) -> bool {
+        let (token, deadline, endpoint) = Default::default();
+        let head = CallHead { path: PROBE_PATH, token, require_leader: false, deadline, endpoint, may_move: false };
+        let response = async {
+            let request = request(&head, &self.endpoint).ok()?;
+            let (response, _) = self.sender.clone().ready().await.ok()?.send_request(request, true).ok()?;
+            response.await.ok()
+        };
+        response.await.is_some_and(|response| response.headers().contains_key(FINAL_HEADER))
     }
 
     /// Sends one message and waits for the answer.

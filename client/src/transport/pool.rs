@@ -612,6 +612,7 @@ async fn keep_connected(connector: Connector, endpoint: Arc<Endpoint>, config: C
                 tokio::select! {
                     biased;
                     () = connection.retired() => {}
+                    never = connection.tickets().keep_route_probed(|| connection.probe_ticket_route()) => match never {},
                     opened = open_replacement(&connection, &endpoint, &config) => {
                         tracing::debug!(endpoint = %endpoint.name(), "a ping is overdue; replacing the connection");
                         replacement = Some(opened);

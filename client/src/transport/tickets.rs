@@ -1,24 +1,51 @@
 //! What one connection knows about writes with [tickets](kvorum_api::tickets). Its member gives a floor with the answer
-//! to any call that asks for one, so learning that takes no call of its own. etcd and older members give none.
+//! to any call that asks for one. etcd and older members give none.
+//!
+//! A proxy that routes by path may pass floors on, but answer the methods for tickets itself, with a status such as
+//! 503. That status can also hide an execution, so the write could neither succeed nor go on without its ticket. So
+//! after its first floor, a connection *probes* the route with a call that has no request, and uses no ticket before.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use http::HeaderMap;
 use kvorum_api::tickets::{FLOOR_HEADER, Floor, Ticket, WriteId};
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::backoff::random;
 
 /// How often calls ask for a new floor. The younger its floor is, the longer a write can be repeated.
 const FLOOR_INTERVAL: Duration = Duration::from_millis(50);
 
-pub struct Tickets(Mutex<State>);
+/// How long writes wait for the first probe. A proxy may never answer it, and then they go without tickets.
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The pause after a failed probe, which is repeated because a proxy also answers 503 while its member restarts.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+
+pub struct Tickets {
+    state: Mutex<State>,
+    route: watch::Sender<Route>,
+}
+
+/// Whether calls with tickets get through to a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    /// No member has given a floor.
+    Unneeded,
+    Probed {
+        since: Instant,
+    },
+    Open,
+    Closed,
+}
 
 struct State {
     floor: Option<Floor>,
-    /// When a call is next to ask for a floor; `None` if tickets do not get through to the member.
-    ask_at: Option<Instant>,
+    /// When a call is next to ask for a floor.
+    ask_at: Instant,
     last_id: WriteId,
     /// How long the member took for the last write that it has answered.
     write_time: Duration,
@@ -31,59 +58,87 @@ impl Tickets {
         // The clock tells apart processes that were cloned together with their random keys.
         let clock = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
         let last_id = WriteId([random() ^ clock, random()]);
-        let ask_at = Some(Instant::now());
-        Self(Mutex::new(State { floor: None, ask_at, last_id, write_time: Duration::ZERO, is_outrun: false }))
+        let state =
+            State { floor: None, ask_at: Instant::now(), last_id, write_time: Duration::ZERO, is_outrun: false };
+        Self { state: Mutex::new(state), route: watch::Sender::new(Route::Unneeded) }
     }
 
     /// Whether the call that begins now should ask for a floor.
     pub fn wants_floor(&self) -> bool {
-        let (now, mut state) = (Instant::now(), self.0.lock());
-        let is_due = state.ask_at.is_some_and(|at| at <= now);
+        let (now, mut state) = (Instant::now(), self.state.lock());
+        let is_due = state.ask_at <= now;
         if is_due {
-            state.ask_at = Some(now + FLOOR_INTERVAL);
+            state.ask_at = now + FLOOR_INTERVAL;
         }
         is_due
     }
 
     /// Takes the floor from the headers of a response, if they speak of one.
     pub fn record_floor(&self, headers: &HeaderMap) {
-        if let Some(value) = headers.get(FLOOR_HEADER) {
-            let mut state = self.0.lock();
-            state.floor = value.to_str().ok().and_then(Floor::parse).filter(|_| state.ask_at.is_some());
+        let Some(value) = headers.get(FLOOR_HEADER) else { return };
+        self.state.lock().floor = value.to_str().ok().and_then(Floor::parse);
+        self.route.send_if_modified(|route| {
+            let is_first = *route == Route::Unneeded;
+            if is_first {
+                *route = Route::Probed { since: Instant::now() };
+            }
+            is_first
+        });
+    }
+
+    /// Calls `probe` whenever the route is in question. It returns whether a member has answered.
+    pub async fn keep_route_probed<F: Future<Output = bool>>(&self, probe: impl Fn() -> F) -> Infallible {
+        self.until_route(|route| route != Route::Unneeded).await;
+        loop {
+            let route = if probe().await { Route::Open } else { Route::Closed };
+            self.route.send_replace(route);
+            self.until_route(|route| route == Route::Closed).await;
+            sleep(PROBE_INTERVAL).await;
         }
     }
 
-    /// Stops using tickets, because a proxy passes floors on, but not the methods that take tickets.
-    pub fn give_up(&self) {
-        let mut state = self.0.lock();
-        (state.floor, state.ask_at) = (None, None);
+    async fn until_route(&self, is_awaited: impl Fn(Route) -> bool) {
+        // The sender lives as long as `self`.
+        drop(self.route.subscribe().wait_for(|route| is_awaited(*route)).await);
+    }
+
+    /// Records that a proxy has rejected a method for tickets.
+    pub fn record_closed_route(&self) {
+        self.route.send_replace(Route::Closed);
     }
 
     pub fn are_taken(&self) -> bool {
-        self.0.lock().floor.is_some()
+        self.state.lock().floor.is_some() && *self.route.borrow() != Route::Closed
     }
 
-    /// The ticket for the first attempt of a write; `None` if the member takes none.
-    pub fn issue(&self) -> Option<Ticket> {
-        let mut state = self.0.lock();
+    /// The ticket for the first attempt of a write; `None` if the member takes none, or cannot be reached with it.
+    pub async fn issue(&self) -> Option<Ticket> {
+        let mut route = *self.route.borrow();
+        if let Route::Probed { since } = route {
+            timeout_at(since + PROBE_WAIT_MAX, self.until_route(|now| now != route)).await.ok()?;
+            route = *self.route.borrow();
+        }
+
+        let mut state = self.state.lock();
+        let floor = state.floor.filter(|_| route == Route::Open)?;
         let WriteId([connection, number]) = state.last_id;
         state.last_id = WriteId([connection, number.wrapping_add(1)]);
-        Some(Ticket { id: state.last_id, floor: state.floor?, is_repetition: false })
+        Some(Ticket { id: state.last_id, floor, is_repetition: false })
     }
 
     pub fn record_write(&self, write_time: Duration) {
-        self.0.lock().write_time = write_time;
+        self.state.lock().write_time = write_time;
     }
 
     pub fn write_time(&self) -> Duration {
-        self.0.lock().write_time
+        self.state.lock().write_time
     }
 
     pub fn set_outrun(&self, is_outrun: bool) {
-        self.0.lock().is_outrun = is_outrun;
+        self.state.lock().is_outrun = is_outrun;
     }
 
     pub fn is_outrun(&self) -> bool {
-        self.0.lock().is_outrun
+        self.state.lock().is_outrun
     }
 }

@@ -26,6 +26,7 @@ mod ordering;
 mod other_clusters;
 mod recipes;
 mod restorable;
+mod routing_proxy;
 mod runtimes;
 mod tls;
 mod tracing;

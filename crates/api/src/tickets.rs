@@ -22,6 +22,10 @@ const PATHS: [(GrpcMethod, &str); 5] = [
     (GrpcMethod::LeaseRevoke, "/kvorumpb.ExactlyOnce/LeaseRevoke"),
 ];
 
+/// A client calls this path without a request, to learn whether calls with tickets reach a member. Only a member
+/// answers with [`FINAL_HEADER`].
+pub const PROBE_PATH: &str = PATHS[0].1;
+
 /// The path that takes the request of `ordinary_path` with a ticket, if there is one.
 pub fn path_with_ticket(ordinary_path: &str) -> Option<&'static str> {
     PATHS.iter().find(|(method, _)| method.path() == ordinary_path).map(|(_, path)| *path)

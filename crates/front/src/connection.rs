@@ -303,6 +303,10 @@ fn begin_call(
     };
     if ticketed.is_some() {
         respond.mark_errors(false);
+        // A client probes its route. That is no failed write, so the metrics do not count it.
+        if body.is_end_stream() {
+            return respond.fail(&Status::new(Code::InvalidArgument, "the call has no request"));
+        }
     }
     if info.serves == PortContent::Diagnosis && !is_diagnosis(method) {
         return respond.fail(&Status::new(Code::Unavailable, "this connection serves only the diagnosis"));
