@@ -105,7 +105,9 @@ async fn a_file_means_the_same_as_in_etcd() {
 fn the_lines_with_the_settings_have_all_fields_of_etcd() {
     let programs = programs();
     let [kvorum, etcd] = &programs[..] else { return };
-    let flags = ["--auto-compaction-mode=revision", "--auto-compaction-retention=1000", "--host-whitelist=b,a"];
+    // The defaults of `--cors` differ on purpose.
+    let flags =
+        ["--auto-compaction-mode=revision", "--auto-compaction-retention=1000", "--host-whitelist=b,a", "--cors=*"];
     let mut member = Member::prepare(etcd, &flags);
     let messages = [
         "Initialize and start etcd server",
