@@ -3,10 +3,6 @@
 /// Simple tokens that a member stores; while it stores this many, logins on it are refused.
 pub const SIMPLE_TOKENS_MAX: usize = 1_000_000;
 
-/// Unknown simple tokens whose calls wait, in case another member has just issued the token. When there are more, the
-/// oldest is refused. Each keeps its call in memory.
-pub const AWAITED_TOKENS_MAX: usize = 128;
-
 /// There is one password thread for this many cores, and at least one.
 pub const PASSWORD_THREADS_PER_CORE_DIVISOR: usize = 2;
 

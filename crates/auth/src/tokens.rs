@@ -18,7 +18,7 @@ use kvorum_store::{Reader, Token, TokenChange};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::limits::{AWAITED_TOKENS_MAX, SIMPLE_TOKENS_MAX};
+use crate::limits::SIMPLE_TOKENS_MAX;
 
 /// How often expired tokens are removed, and the precision of deadlines.
 const RESOLUTION: Duration = Duration::from_secs(1);
@@ -159,7 +159,7 @@ impl SimpleTokens {
     /// first. `catch_up` yields the applied index once the member has all that was committed before this call.
     ///
     /// # Errors
-    /// `InvalidAuthToken`, also if `catch_up` fails, or if too many newer calls wait.
+    /// `InvalidAuthToken`, also if `catch_up` fails.
     pub async fn verify(
         &self,
         now: MemberTime,
@@ -176,7 +176,6 @@ impl SimpleTokens {
         self.find(now, token).ok_or(EtcdError::InvalidAuthToken)
     }
 
-    /// `None` if the call had to make room for newer ones.
     async fn wait_until_noted(&self, index: LogIndex) -> Option<()> {
         let noted = self.table.lock().await_index(index);
         match noted {
@@ -219,17 +218,15 @@ impl Table {
         }
     }
 
-    /// `None` if there is nothing to wait for. When too many calls wait, the oldest gives way, because real entries
-    /// arrive soon.
+    /// `None` if there is nothing to wait for. The memory budget limits how many calls wait.
     fn await_index(&mut self, index: LogIndex) -> Option<oneshot::Receiver<()>> {
         if index <= self.noted_index || self.serving_since.is_none() {
             return None;
         }
-        if self.awaited.len() >= AWAITED_TOKENS_MAX {
+        if self.awaited.len() == self.awaited.capacity() {
             self.awaited.retain(|(_, waiting)| !waiting.is_closed());
-        }
-        if self.awaited.len() >= AWAITED_TOKENS_MAX {
-            self.awaited.remove(0);
+            // As many additions as there are waiting calls pay for the next search.
+            self.awaited.reserve(self.awaited.len());
         }
         let (sender, receiver) = oneshot::channel();
         self.awaited.push((index, sender));
@@ -387,19 +384,18 @@ mod tests {
     }
 
     #[test]
-    fn of_too_many_tokens_the_oldest_is_refused_at_once() {
-        let tokens = serving();
-        let mut shown: Vec<_> = (0..=AWAITED_TOKENS_MAX)
-            .map(|_| Box::pin(tokens.verify(MemberTime::from_millis(0), "x.7", pending())))
-            .collect();
+    fn all_calls_with_a_new_token_wait_for_its_login_and_those_that_give_up_are_forgotten() {
+        let (tokens, now) = (serving(), MemberTime::from_millis(0));
+        let show = |token| Box::pin(tokens.verify(now, token, pending()));
+        assert!((0..10_000).all(|_| !is_refused(&mut show("x.7"))));
+        assert!(tokens.table.lock().awaited.len() < 10);
+
+        let mut shown = Vec::from_iter((0..1_000).map(|_| show("a.7")));
         assert!(!shown.iter_mut().any(is_refused));
-        let refused: Vec<usize> = (0..shown.len()).filter(|number| is_refused(&mut shown[*number])).collect();
-        assert_eq!(refused, [0]);
-        assert_eq!(tokens.table.lock().awaited.len(), AWAITED_TOKENS_MAX);
-        // A caller that gives up makes room for another one.
-        drop(shown.remove(2));
-        let mut next = Box::pin(tokens.verify(MemberTime::from_millis(0), "y.7", pending()));
-        assert!(!is_refused(&mut next) && !is_refused(&mut shown[1]));
+        assert!(!shown.iter_mut().any(is_refused));
+        tokens.record_applied(now, at(8), vec![assigned("alice", "a.7")]);
+        let context = &mut std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(shown.iter_mut().all(|call| matches!(call.as_mut().poll(context), std::task::Poll::Ready(Ok(_)))));
     }
 
     #[test]
