@@ -19,7 +19,7 @@ use kvorum_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnReq
 use kvorum_api::{EtcdError, LeaseId};
 
 use crate::lease::Leases;
-use permissions::{Intervals, Keys, Permissions};
+use permissions::{End, Intervals, Keys, Permissions, cover, furthest_end};
 use risks::Risks;
 
 /// The user and the role that may do everything.
@@ -88,7 +88,7 @@ pub struct AuthState {
     enabled: bool,
     revision: u64,
     users: BTreeMap<Arc<str>, User>,
-    roles: BTreeMap<Arc<str>, Arc<Role>>,
+    roles: BTreeMap<Arc<str>, Arc<StoredRole>>,
     /// Has only the roles that are at risk. It is not replicated state.
     risks: BTreeMap<Arc<str>, Arc<Risks>>,
 }
@@ -97,8 +97,23 @@ pub struct AuthState {
 struct User {
     record: Arc<authpb::User>,
     is_root: bool,
-    /// The merged permissions of the user's roles, computed on first use after a change.
-    permissions: OnceLock<Arc<Permissions>>,
+}
+
+#[derive(Debug)]
+struct StoredRole {
+    record: Role,
+    /// The role's merged permissions, computed on first use. All its users share them.
+    permissions: OnceLock<Permissions>,
+}
+
+impl StoredRole {
+    fn intervals(&self, access: Access) -> &Intervals {
+        let permissions = self.permissions.get_or_init(|| Permissions::merge(self.record.key_permission.iter()));
+        match access {
+            Access::Read => &permissions.read,
+            Access::Write => &permissions.write,
+        }
+    }
 }
 
 impl fmt::Debug for User {
@@ -110,7 +125,7 @@ impl fmt::Debug for User {
 impl User {
     fn new(record: authpb::User) -> Self {
         let is_root = record.roles.iter().any(|role| role == ROOT);
-        Self { record: Arc::new(record), is_root, permissions: OnceLock::new() }
+        Self { record: Arc::new(record), is_root }
     }
 }
 
@@ -204,25 +219,18 @@ impl AuthState {
             return true;
         }
         let Some(user) = self.users.get(user) else { return false };
-        user.is_root || self.intervals(user, access).cover(Keys::new(key, range_end))
+        user.is_root || cover(self.intervals(user, access), Keys::new(key, range_end))
     }
 
-    fn intervals<'u>(&self, user: &'u User, access: Access) -> &'u Intervals {
-        let permissions = user.permissions.get_or_init(|| Arc::new(self.merge(&user.record)));
-        match access {
-            Access::Read => &permissions.read,
-            Access::Write => &permissions.write,
-        }
+    /// The keys that each role of the user may access.
+    fn intervals<'a>(&'a self, user: &'a User, access: Access) -> impl Iterator<Item = &'a Intervals> + Clone {
+        let roles = user.record.roles.iter().filter_map(|role| self.roles.get(role.as_str()));
+        roles.map(move |role| role.intervals(access))
     }
 
     /// Whether a user has the role with this name.
     pub fn has_role(&self, user: &str, role: &str) -> bool {
         self.users.get(user).is_some_and(|user| user.record.roles.iter().any(|other| other == role))
-    }
-
-    fn merge(&self, user: &authpb::User) -> Permissions {
-        let roles = user.roles.iter().filter_map(|role| self.roles.get(role.as_str()));
-        Permissions::merge(roles.flat_map(|role| &role.key_permission))
     }
 
     /// Checks the permissions for a put: write permission for the key, and read permission too with `prev_kv`.
@@ -290,7 +298,8 @@ impl AuthState {
         let mut from = Some(&[][..]);
         while let Some(key) = from.and_then(|from| leases.first_key_from(id, from)) {
             self.check_keys(caller, access, key, &[])?;
-            from = self.users.get(caller.user).and_then(|user| self.intervals(user, access).end_around(key));
+            let end = self.users.get(caller.user).and_then(|user| furthest_end(self.intervals(user, access), key));
+            from = end.and_then(End::key);
         }
         Ok(())
     }
@@ -309,6 +318,19 @@ mod tests {
     use crate::lease::{LeaseInfo, LeaseMove, MovedKeys};
 
     #[test]
+    fn the_users_of_a_role_share_its_permissions() {
+        let role = Role { name: "shared".into(), key_permission: Vec::new() };
+        let user = |name: &'static str| authpb::User {
+            name: name.into(),
+            roles: vec![name.into(), "shared".into()],
+            ..Default::default()
+        };
+        let auth = AuthState::restored(true, 1, vec![user("a"), user("b")], vec![role]);
+        let [a, b] = ["a", "b"].map(|name| auth.intervals(&auth.users[name], Access::Read).next().expect("a role"));
+        assert!(std::ptr::eq(a, b));
+    }
+
+    #[test]
     fn a_lease_is_permitted_exactly_if_each_of_its_keys_is() {
         let (id, caller) = (LeaseId(1), Caller { user: "bob", revision: 1 });
         let mut random = Random::new(1);
@@ -321,10 +343,11 @@ mod tests {
                 range_end: range_end.into(),
             };
             let ranges = [(key(), key()), (key(), key()), (key(), Vec::new()), (key().max(key()), vec![0])];
-            let permissions = Permissions::merge(ranges.map(permission).iter());
-            let user = User { record: Arc::default(), is_root: false, permissions: Arc::new(permissions).into() };
-            let mut auth = AuthState { enabled: true, revision: 1, ..AuthState::default() };
-            auth.users.insert("bob".into(), user);
+            let names = ["a", "b", "c", "d"];
+            let role =
+                |(name, range): (&'static str, _)| Role { name: name.into(), key_permission: vec![permission(range)] };
+            let bob = authpb::User { name: "bob".into(), roles: names.map(String::from).into(), ..Default::default() };
+            let auth = AuthState::restored(true, 1, vec![bob], names.into_iter().zip(ranges).map(role).collect());
 
             let mut leases = Leases::default();
             leases.insert(id, LeaseInfo { ttl_seconds: 60, remaining_ttl_seconds: 0 });

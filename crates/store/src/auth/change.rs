@@ -174,7 +174,7 @@ impl Writer {
             Err(error) if !state.has_role(caller.user, name) => return Err(error.into()),
             _ => {}
         }
-        let role = state.roles.get(name).ok_or(EtcdError::RoleNotFound)?;
+        let role = &state.roles.get(name).ok_or(EtcdError::RoleNotFound)?.record;
         if name == ROOT {
             // The root role is reported with read and write permission for all keys. etcd would refuse this form, with
             // its empty key, in a grant.
@@ -337,7 +337,7 @@ impl Writer {
     }
 
     fn role(&self, name: &str) -> Result<Role, EtcdError> {
-        self.shared.auth().roles.get(name).map(|role| (**role).clone()).ok_or(EtcdError::RoleNotFound)
+        self.shared.auth().roles.get(name).map(|role| role.record.clone()).ok_or(EtcdError::RoleNotFound)
     }
 
     fn risks(&self, role: &str) -> Risks {
@@ -371,21 +371,16 @@ impl AuthState {
         self.users.insert(name, User::new(user));
     }
 
-    /// Adds or replaces a role, and discards the merged permissions of its users, so that they are merged again on next
-    /// use. `risks` are those of the role before the change.
+    /// Adds or replaces a role. `risks` are those of the role before the change.
     pub(super) fn put_role(&mut self, role: Role, mut risks: Risks) {
         let name: Arc<str> = String::from_utf8_lossy(&role.name).into();
-        for user in self.users.values_mut().filter(|user| user.record.roles.iter().any(|other| **other == *name)) {
-            user.permissions.take();
-        }
-
         risks.update(&role.key_permission);
         if risks.is_empty() {
             self.risks.remove(&name);
         } else {
             self.risks.insert(Arc::clone(&name), Arc::new(risks));
         }
-        self.roles.insert(name, Arc::new(role));
+        self.roles.insert(name, Arc::new(super::StoredRole { record: role, permissions: Default::default() }));
     }
 }
 

@@ -1,5 +1,5 @@
-//! The keys that a user may read and write: the permissions of all roles, merged into disjoint intervals in key order.
-//! A check takes one binary search, however many permissions there are.
+//! The keys that a user may read and write: the permissions of each role, merged into disjoint intervals in key order.
+//! A check takes one binary search for each role, however many permissions there are.
 //!
 //! The results equal those of etcd's interval trees. Adjacent permissions count as one interval, and a request for an
 //! empty range is permitted if its start key is.
@@ -13,6 +13,13 @@ use kvorum_api::ranges::compare_ends;
 pub(super) enum End<'a> {
     Before(&'a [u8]),
     Never,
+}
+
+impl<'a> End<'a> {
+    /// The first key after the interval.
+    pub(super) fn key(self) -> Option<&'a [u8]> {
+        if let Self::Before(key) = self { Some(key) } else { None }
+    }
 }
 
 /// The keys of a request: `key` alone, up to `range_end`, or from `key` on if `range_end` is "\0".
@@ -68,37 +75,34 @@ impl Intervals {
         intervals
     }
 
-    pub(super) fn cover(&self, keys: Keys<'_>) -> bool {
-        self.cover_counting(keys, &mut || {})
-    }
-
-    /// The end of the interval that has `key`, which must be covered. `None` if that interval has no end.
-    pub(super) fn end_around(&self, key: &[u8]) -> Option<&[u8]> {
-        let position = self.begins.partition_point(|begin| **begin <= *key).checked_sub(1)?;
-        self.ends[position].as_deref()
-    }
-
-    /// Implements `cover`, and calls `compared` for each comparison of keys, so that tests can count the comparisons.
-    fn cover_counting(&self, keys: Keys<'_>, compared: &mut dyn FnMut()) -> bool {
-        let (Keys::One(key) | Keys::Range(key, _)) = keys;
+    /// The end of the interval that has `key`, if there is one. Calls `compared` for each comparison of keys, so that
+    /// tests can count them.
+    fn end_around(&self, key: &[u8], mut compared: impl FnMut()) -> Option<End<'_>> {
         let after = self.begins.partition_point(|begin| {
             compared();
             **begin <= *key
         });
-        let Some(position) = after.checked_sub(1) else { return false };
-
-        let end = self.ends[position].as_deref();
+        let end = self.ends[after.checked_sub(1)?].as_deref().map_or(End::Never, End::Before);
         compared();
-        if end.is_some_and(|end| end <= key) {
-            return false;
-        }
+        (End::Before(key) < end).then_some(end)
+    }
+}
 
-        let Keys::Range(_, wanted) = keys else { return true };
-        compared();
-        match (end, wanted) {
-            (None, _) => true,
-            (Some(_), End::Never) => false,
-            (Some(end), End::Before(wanted)) => wanted <= end,
+/// The furthest end of an interval that has `key`. `None` if no role covers that key.
+pub(super) fn furthest_end<'a>(roles: impl Iterator<Item = &'a Intervals>, key: &[u8]) -> Option<End<'a>> {
+    roles.filter_map(|intervals| intervals.end_around(key, || {})).max()
+}
+
+/// Whether the roles together cover all these keys.
+pub(super) fn cover<'a>(mut roles: impl Iterator<Item = &'a Intervals> + Clone, keys: Keys<'_>) -> bool {
+    let (mut from, wanted) = match keys {
+        Keys::One(key) => return roles.any(|intervals| intervals.end_around(key, || {}).is_some()),
+        Keys::Range(key, end) => (key, end),
+    };
+    loop {
+        match furthest_end(roles.clone(), from) {
+            Some(End::Before(end)) if End::Before(end) < wanted => from = end,
+            end => return end.is_some(),
         }
     }
 }
@@ -122,7 +126,7 @@ impl EndBytes<'_> {
     }
 }
 
-/// The merged permissions of all roles of a user.
+/// The merged permissions of a role.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Permissions {
     pub(super) read: Intervals,
@@ -179,7 +183,7 @@ mod tests {
     }
 
     fn covers(intervals: &Intervals, key: &str, end: &str) -> bool {
-        intervals.cover(Keys::new(key.as_bytes(), end.as_bytes()))
+        cover([intervals].into_iter(), Keys::new(key.as_bytes(), end.as_bytes()))
     }
 
     #[test]
@@ -235,7 +239,7 @@ mod tests {
             let ask = |number: usize| {
                 let mut comparisons = 0;
                 let key = format!("k{number:06}");
-                assert!(intervals.cover_counting(Keys::One(key.as_bytes()), &mut || comparisons += 1));
+                assert!(intervals.end_around(key.as_bytes(), || comparisons += 1).is_some());
                 comparisons
             };
             (0..count).map(ask).max().expect("at least one key was checked")
@@ -255,13 +259,14 @@ mod tests {
         #[test]
         fn agrees_with_checking_every_key(
             granted in proptest::collection::vec((any_bytes(), any_bytes()), 0..6),
+            per_role in 1..6_usize,
             key in any_bytes(),
             range_end in any_bytes(),
         ) {
             prop_assume!(!key.is_empty());
             let granted: Vec<Permission> =
                 granted.iter().map(|(key, end)| permission(Type::Write, key, end)).collect();
-            let intervals = Permissions::merge(granted.iter()).write;
+            let roles = Vec::from_iter(granted.chunks(per_role).map(|role| Permissions::merge(role.iter()).write));
             let holds = |begin: &[u8], end: &[u8], key: &[u8]| match end {
                 [] => key == begin,
                 [0] => key >= begin,
@@ -278,7 +283,7 @@ mod tests {
                 keys.extend(longer);
             }
             let every = keys.iter().filter(|candidate| holds(&key, &range_end, candidate)).all(|key| may(key));
-            prop_assert_eq!(intervals.cover(Keys::new(&key, &range_end)), every && may(&key));
+            prop_assert_eq!(cover(roles.iter(), Keys::new(&key, &range_end)), every && may(&key));
         }
     }
 }

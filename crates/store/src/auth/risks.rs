@@ -42,14 +42,14 @@ impl AuthState {
         let (Some(role), Some(risks), Some(new)) = (self.roles.get(name), self.risks.get(name), &grant.perm) else {
             return false;
         };
-        risks.is_ambiguous(&role.key_permission, new)
+        risks.is_ambiguous(&role.record.key_permission, new)
     }
 
     /// Whether the grant takes a right from a large role. Such a grant may be ambiguous for a reason that this member
     /// has forgotten in a start: a duplicate that only other members have.
     pub fn narrows_large_role(&self, grant: &AuthRoleGrantPermissionRequest) -> bool {
         let (Some(role), Some(new)) = (self.roles.get(grant.name.as_str()), &grant.perm) else { return false };
-        role.key_permission.len() > ORDERED_PERMISSIONS_MAX && takes_right(&role.key_permission, new)
+        role.record.key_permission.len() > ORDERED_PERMISSIONS_MAX && takes_right(&role.record.key_permission, new)
     }
 
     /// The roles for which an ambiguous grant exists, each with its most serious range.
