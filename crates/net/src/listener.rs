@@ -178,9 +178,11 @@ pub fn set_nodelay(socket: &tokio::net::TcpStream) -> io::Result<()> {
     if is_local(socket) { Ok(()) } else { socket.set_nodelay(true) }
 }
 
-/// Sets the options of a connection that a client may leave idle. If the machine at its other end disappears, the
-/// connection ends: `timeout` after data or a probe was not acknowledged, as in grpc-go. Zero is the system's time.
-/// Other systems than Linux have no such timeout, and end the connection after their number of probes.
+/// Sets the options of a connection that a client may leave idle. If the machine at its other end disappears, an idle
+/// connection ends after about `timeout`. Zero is the system's time.
+///
+/// Unacknowledged data have the system's timeout, as in etcd. Linux would apply a shorter one also to a client that is
+/// alive and only reads nothing, and HTTP/1.1 has no other way to pause.
 pub fn set_client_options(socket: &tokio::net::TcpStream, timeout: Duration) -> io::Result<()> {
     /// As on etcd's client port.
     const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
@@ -194,16 +196,21 @@ pub fn set_peer_options(socket: &tokio::net::TcpStream, write_timeout: Duration)
     const TIMEOUT_MIN: Duration = Duration::from_secs(20);
     /// A machine that has rebooted answers the next probe with a reset, long before the timeout.
     const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-    set_options(socket, write_timeout.max(TIMEOUT_MIN), PROBE_INTERVAL)
+    let timeout = write_timeout.max(TIMEOUT_MIN);
+    // A sandbox or a socket in the file system may lack this option. The probes then end a dead connection, only later.
+    #[cfg(target_os = "linux")]
+    sockopt::set_tcp_user_timeout(socket, timeout.as_millis().min(i32::MAX as u128) as u32).ok();
+    set_options(socket, timeout, PROBE_INTERVAL)
 }
 
 fn set_options(socket: &tokio::net::TcpStream, timeout: Duration, probe_interval_max: Duration) -> io::Result<()> {
     /// With a timeout of four seconds or more, a connection survives two lost probes in a row.
     const INTERVALS_PER_TIMEOUT: u32 = 4;
+    /// The most that Linux accepts.
+    const PROBES_MAX: u64 = 127;
     if is_local(socket) {
         return Ok(());
     }
-    // Linux counts the timeout from the last packet received, not from the first probe.
     let interval = match timeout {
         Duration::ZERO => probe_interval_max,
         _ => (timeout / INTERVALS_PER_TIMEOUT).clamp(Duration::from_secs(1), probe_interval_max),
@@ -211,9 +218,11 @@ fn set_options(socket: &tokio::net::TcpStream, timeout: Duration, probe_interval
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, interval)?;
     sockopt::set_tcp_keepintvl(socket, interval)?;
-    // A sandbox may lack this option. The probes then end a dead connection, only later.
-    #[cfg(target_os = "linux")]
-    sockopt::set_tcp_user_timeout(socket, timeout.as_millis().min(i32::MAX as u128) as u32).ok();
+    if !timeout.is_zero() {
+        // The first interval passes before the first probe. A sandbox may lack this option.
+        let probes = (timeout.as_secs() / interval.as_secs()).saturating_sub(1).clamp(1, PROBES_MAX);
+        sockopt::set_tcp_keepcnt(socket, probes as u32).ok();
+    }
     socket.set_nodelay(true)
 }
 
@@ -264,14 +273,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn idle_connections_of_clients_are_probed() {
+    async fn idle_connections_of_clients_are_probed_and_paused_ones_have_no_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let socket = tokio::net::TcpStream::connect(listener.local_addr().expect("an address")).await.expect("open");
         set_client_options(&socket, Duration::from_secs(20)).expect("options of TCP");
-        assert_eq!((sockopt::socket_keepalive(&socket), sockopt::tcp_user_timeout(&socket)), (Ok(true), Ok(20_000)));
+        assert_eq!((sockopt::socket_keepalive(&socket), sockopt::tcp_user_timeout(&socket)), (Ok(true), Ok(0)));
         let times = [sockopt::tcp_keepidle(&socket), sockopt::tcp_keepintvl(&socket)];
         let [idle, interval] = times.map(|time| time.expect("an option of TCP"));
-        assert!(idle + 2 * interval < Duration::from_secs(20), "a third probe is sent before the timeout");
+        assert_eq!((sockopt::tcp_keepcnt(&socket), idle + 3 * interval), (Ok(3), Duration::from_secs(20)));
     }
 
     fn bind(path: &Path) -> io::Result<Listener> {
