@@ -28,9 +28,6 @@ pub const JSON_SLICE_BYTES: usize = 16 * 1024;
 /// this size: a little more than a watch response of 4 MiB is expected to take in JSON.
 pub const JSON_CHUNK_BYTES_FLOOR: usize = 10 * 1024 * 1024;
 
-/// How long a client may take to send a large request. etcd waits forever, and keeps what has arrived.
-pub const LARGE_MESSAGE_TIME_MAX: Duration = Duration::from_secs(60);
-
 /// From this size on, an unanswered request counts towards the bytes that its connection may buffer. Smaller requests
 /// are covered by `WAITING_CALL_BYTES`.
 pub const COUNTED_REQUEST_BYTES_MIN: usize = 1024;

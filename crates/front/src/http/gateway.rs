@@ -411,8 +411,8 @@ impl RequestMessages {
         }
     }
 
-    /// Reads the whole body, of which only the first message is used. Without one, the message is empty. The limits of
-    /// size and time apply to the whole, because the message is in memory meanwhile.
+    /// Reads the whole body, of which only the first message is used. Without one, the message is empty. The limit of
+    /// size applies to the whole, because the message is in memory meanwhile.
     async fn only(&mut self) -> Result<Bytes, Status> {
         let message = poll_fn(|context| self.poll_message(context)).await.unwrap_or_else(|| Ok(Bytes::new()))?;
         let mut bytes = self.value_bytes + self.chunk.len();
@@ -423,7 +423,7 @@ impl RequestMessages {
                     Poll::Ready(Some(data)) => bytes += data.map_err(|Interrupted| unexpected_end())?.len(),
                     Poll::Ready(None) => return Poll::Ready(Ok::<_, Status>(())),
                     Poll::Pending => {
-                        self.incomplete.check(bytes, context)?;
+                        self.incomplete.check(bytes)?;
                         return Poll::Pending;
                     }
                 }
@@ -446,7 +446,7 @@ impl RequestMessages {
             }
             // What has arrived will be in memory twice. So the grant also comes before HTTP/2 widens the stream.
             let granted = self.incomplete.poll_grant(2 * bytes, self.grant_bytes, context)?;
-            self.incomplete.check(bytes, context)?;
+            self.incomplete.check(bytes)?;
             ready!(granted);
             match ready!(self.body.as_mut().poll_next(context)) {
                 Some(Ok(data)) => self.chunk = data,

@@ -472,7 +472,7 @@ impl FramedBody {
             self.incomplete.clear();
             return polled;
         }
-        let checked = self.incomplete.check(self.frames.waiting_bytes(), context);
+        let checked = self.incomplete.check(self.frames.waiting_bytes());
         checked.map_or_else(
             |status| {
                 self.frames.clear();

@@ -1,26 +1,21 @@
 //! The memory of a request that is still arriving.
 //!
 //! A client may send one stream window of a request unasked. The rest is read only when memory for the whole request is
-//! granted, so most of a burst stays in its clients.
+//! granted, so most of a burst stays in its clients. A request may take any time, as in etcd: the budget closes the
+//! connection of a client that stalls while others wait for its memory.
 
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
-use kvorum_admission::parameters::LARGE_MESSAGE_BYTES_MIN;
 use kvorum_admission::{Account, Charge, Grant, Pool, Purpose};
+use kvorum_api::EtcdError;
 use kvorum_api::status::Status;
-use kvorum_api::{Code, EtcdError};
-use tokio::time::Sleep;
-
-use crate::limits::LARGE_MESSAGE_TIME_MAX;
 
 pub struct IncompleteMessage {
     held: Charge,
     received_bytes: usize,
     state: State,
-    /// Runs while a large message is being read.
-    time_left: Option<Pin<Box<Sleep>>>,
 }
 
 enum State {
@@ -51,7 +46,7 @@ impl Drop for Pause {
 impl IncompleteMessage {
     #[inline]
     pub fn new(account: &Rc<Account>) -> Self {
-        Self { held: account.charge(Purpose::Call, 0), received_bytes: 0, state: State::Ungranted, time_left: None }
+        Self { held: account.charge(Purpose::Call, 0), received_bytes: 0, state: State::Ungranted }
     }
 
     #[inline]
@@ -91,7 +86,6 @@ impl IncompleteMessage {
                 return Poll::Ready(Err(EtcdError::RequestTooManyRequests.into()));
             }
             self.state = State::Paused(Box::new(pause));
-            self.time_left = None;
         }
 
         if let State::Paused(pause) = &mut self.state {
@@ -102,24 +96,15 @@ impl IncompleteMessage {
     }
 
     /// Call this before waiting for more of a message of which `bytes` have arrived. An error means that the client
-    /// holds too much, or sends a large message too slowly. Otherwise, the task is woken when the time is over.
-    pub fn check(&mut self, bytes: usize, context: &mut Context<'_>) -> Result<(), Status> {
+    /// holds too much.
+    pub fn check(&mut self, bytes: usize) -> Result<(), Status> {
         let before = std::mem::replace(&mut self.received_bytes, bytes);
         self.held.account().record_moved(bytes.saturating_sub(before));
         self.held.set(bytes.max(self.held.bytes()));
         if bytes > 0 && self.is_full() {
             return Err(EtcdError::RequestTooManyRequests.into());
         }
-        if self.held.bytes() < LARGE_MESSAGE_BYTES_MIN || self.is_paused() {
-            return Ok(());
-        }
-
-        let time_left = self.time_left.get_or_insert_with(|| Box::pin(tokio::time::sleep(LARGE_MESSAGE_TIME_MAX)));
-        if time_left.as_mut().poll(context).is_pending() {
-            return Ok(());
-        }
-        let text = format!("the request did not arrive within {} s", LARGE_MESSAGE_TIME_MAX.as_secs());
-        Err(Status::new(Code::DeadlineExceeded, text))
+        Ok(())
     }
 
     /// Call this when the message is complete or no longer wanted.
@@ -134,20 +119,14 @@ impl IncompleteMessage {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_large_message_must_arrive_in_time() {
+    async fn a_large_message_may_take_any_time() {
         let mut message = IncompleteMessage::new(&crate::test_account::open());
-        let mut check = async |bytes| poll_fn(|context| Poll::Ready(message.check(bytes, context))).await;
-        assert_eq!(check(LARGE_MESSAGE_BYTES_MIN - 1).await, Ok(()));
-        tokio::time::advance(2 * LARGE_MESSAGE_TIME_MAX).await;
-        assert_eq!(check(LARGE_MESSAGE_BYTES_MIN).await, Ok(()), "the time begins when the message is large");
-        tokio::time::advance(LARGE_MESSAGE_TIME_MAX / 2).await;
-        assert_eq!(check(LARGE_MESSAGE_BYTES_MIN + 1).await, Ok(()));
-        tokio::time::advance(LARGE_MESSAGE_TIME_MAX / 2).await;
-        assert_eq!(check(LARGE_MESSAGE_BYTES_MIN + 2).await.map_err(|status| status.code), Err(Code::DeadlineExceeded));
+        for bytes in [100_000, 200_000] {
+            assert_eq!((message.check(bytes), message.held.bytes()), (Ok(()), bytes));
+            tokio::time::advance(std::time::Duration::from_secs(3_600)).await;
+        }
     }
 }
