@@ -90,8 +90,9 @@ impl Default for BufferLimits {
         Self {
             // One reply that is assembled in memory may take several hundred megabytes, and its connection has other
             // calls.
-            connection_bytes: 512 * 1024 * 1024,
-            thread_bytes: 1024 * 1024 * 1024,
+            connection_bytes: 2 * kvorum_admission::parameters::CONNECTION_GRANTS_BYTES_MAX,
+            // The memory budget limits the total. A fixed cap would reject calls for which a smaller member waits.
+            thread_bytes: usize::MAX,
             connection_bytes_floor: 4 * 1024 * 1024,
         }
     }

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::{Apart, Budget};
 use crate::holdings::{Pool, SizeClass};
-use crate::parameters::{FLOOR_PARTS, HOLDING_PER_FREE_BYTE};
+use crate::parameters::{CONNECTION_GRANTS_BYTES_MAX, FLOOR_PARTS, HOLDING_PER_FREE_BYTE};
 use crate::rules::Rule;
 use crate::waiting_line::{Caller, WaitingLine};
 
@@ -101,7 +101,7 @@ enum Verdict {
     /// The connection's holding stays small.
     Small,
     Fits(SizeClass),
-    /// The connection alone holds as much as its class may.
+    /// The connection alone holds as much as its class may, or as much as any connection gets.
     HoldsEnough,
     ClassIsFull(SizeClass),
 }
@@ -143,7 +143,7 @@ impl Budget {
         let class_bytes_max = (HOLDING_PER_FREE_BYTE * self.free(pool)).max(self.room(pool) / FLOOR_PARTS as usize);
         if !Rule::LargeCallsWait.is_on() {
             Verdict::Fits(class)
-        } else if held_bytes > class_bytes_max.max(small_bytes) {
+        } else if held_bytes > class_bytes_max.clamp(small_bytes, CONNECTION_GRANTS_BYTES_MAX) {
             Verdict::HoldsEnough
         } else if class_bytes > class_bytes_max {
             Verdict::ClassIsFull(class)
