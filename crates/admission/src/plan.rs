@@ -43,6 +43,12 @@ impl MemoryPlan {
         self.write_stage().min(STAGE_BYTES_MAX as usize / 2)
     }
 
+    /// The largest request, whatever `--max-request-bytes` allows. A write is in memory several times on its way
+    /// through the log, and neither a grant nor a stage divides it.
+    pub fn request_bytes_max(self) -> u64 {
+        (self.log_bytes() / 2).max(STAGE_BYTES_MIN)
+    }
+
     /// What keys, values, connections, watches and calls share.
     pub fn shared(self) -> u64 {
         self.limit - self.reserve()

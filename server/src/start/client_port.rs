@@ -72,7 +72,15 @@ impl PendingClientPort {
 /// The settings of the connection threads. `connections_max` is the clients' share of the process's file descriptors.
 pub fn worker_options(config: &Config, core: &Core, connections_max: usize) -> WorkerOptions {
     let request_bytes = usize::try_from(config.requests.max_request_bytes).unwrap_or(usize::MAX);
-    let message_bytes = config.requests.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
+    let fitting_bytes = config.requests.max_request_bytes.min(core.budget.plan().request_bytes_max());
+    if fitting_bytes < config.requests.max_request_bytes {
+        tracing::warn!(
+            request_bytes_max = fitting_bytes,
+            hint = "give this member more memory, or lower --max-request-bytes",
+            "--max-request-bytes does not fit into the memory limit; this member rejects larger requests"
+        );
+    }
+    let message_bytes = fitting_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
     WorkerOptions {
         connection: ConnectionConfig {
             message_bytes_max: usize::try_from(message_bytes).unwrap_or(usize::MAX),
