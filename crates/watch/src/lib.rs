@@ -160,7 +160,8 @@ impl Default for WatchLimits {
             outbox_bytes: 1024 * 1024,
             outbox_messages: 8192,
             thread_bytes: 256 * 1024 * 1024,
-            outbox_bytes_floor: 16 * 1024,
+            // With one more revision of this size, that is the memory for which a stream was admitted.
+            outbox_bytes_floor: 4 * 1024,
             stream_watches: 1_000_000,
             thread_watchers: 4_000_000,
             chunk_bytes: 32 * 1024,

@@ -67,9 +67,9 @@ impl OutboxShared {
     }
 
     /// Whether a revision of this size must be streamed. Each outbox takes one more revision however scarce memory is,
-    /// so that no client waits for another; hundreds of stalled clients must not hold a large one each.
+    /// so that no client waits for another; thousands of streams must not hold a large one each.
     pub(super) fn must_stream(&self, revision_bytes: impl FnOnce() -> usize) -> bool {
-        self.is_scarce() && revision_bytes() > 4 * self.limits.outbox_bytes_floor
+        self.is_scarce() && revision_bytes() > self.limits.outbox_bytes_floor
     }
 }
 
@@ -155,6 +155,12 @@ impl OutboxState {
         self.bytes <= limits.outbox_bytes / 2
             && self.messages <= limits.outbox_messages / 2
             && (self.bytes < limits.outbox_bytes_floor || !self.shared.is_scarce())
+    }
+
+    fn wake_receiver_later(&mut self, context: &Context<'_>) {
+        if !self.receiver_waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+            self.receiver_waker = Some(context.waker().clone());
+        }
     }
 
     fn close_tail(&mut self, ends_message: bool) {
@@ -598,10 +604,24 @@ impl OutboxReceiver {
         if state.producer_gone || state.receiver_gone {
             return Poll::Ready(None);
         }
-        if !state.receiver_waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
-            state.receiver_waker = Some(context.waker().clone());
-        }
+        state.wake_receiver_later(context);
         Poll::Pending
+    }
+
+    /// Waits until something is queued, or the stream has ended. Returns how many bytes [`Self::poll_next`] would take
+    /// at most, so that the caller can wait for that memory before a streamed response is encoded.
+    pub fn poll_queued(&mut self, context: &mut Context<'_>) -> Poll<usize> {
+        let mut state = self.state.borrow_mut();
+        if state.bytes > 0 || state.producer_gone || state.receiver_gone {
+            return Poll::Ready(state.bytes.min(TAKEN_BYTES_MAX));
+        }
+        state.wake_receiver_later(context);
+        Poll::Pending
+    }
+
+    /// The size of all queued responses.
+    pub fn queued_bytes(&self) -> usize {
+        self.state.borrow().bytes
     }
 }
 

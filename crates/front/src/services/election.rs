@@ -112,10 +112,13 @@ async fn send_values_of_one(
     let RangeResponse { header, mut kvs, .. } = found?;
     let next_revision = header.map_or(0, |header| header.revision + 1);
     let leader = kvs.pop();
-    let (key, range_end) = leader.as_ref().map_or_else(|| queue::range_of(name), |kv| (kv.key.clone(), Bytes::new()));
+    // A slice of the response would keep the whole value in memory.
+    let of_leader = |kv: &kvorum_api::mvccpb::KeyValue| (Bytes::copy_from_slice(&kv.key), Bytes::new());
+    let (key, range_end) = leader.as_ref().map_or_else(|| queue::range_of(name), of_leader);
     let has_leader = leader.is_some();
     if has_leader {
-        stream.send(frame_of(&LeaderResponse { header, kv: leader })).await?;
+        let frame = frame_of(&LeaderResponse { header, kv: leader });
+        stream.send(frame).await?;
     }
     let mut events = parts.watch(&[(&key, &range_end)], next_revision).await;
     loop {
@@ -124,6 +127,8 @@ async fn send_values_of_one(
             return Ok(());
         }
         let header = parts.core.response_header(event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
-        stream.send(frame_of(&LeaderResponse { header, kv: event.kv })).await?;
+        // Only the frame, which is counted, stays in memory while the client reads.
+        let frame = frame_of(&LeaderResponse { header, kv: event.kv });
+        stream.send(frame).await?;
     }
 }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{iter, pending};
-use kvorum_admission::Account;
+use kvorum_admission::{Account, Pool};
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, RangeRequest, RangeResponse,
@@ -99,12 +99,19 @@ impl<'a> Parts<'a> {
         let memory = StreamMemory::new(&self.account, STREAM_BYTES);
         let service =
             Box::pin(serve_stream(hub, requests, outbox, memory, gate, Rc::default(), left_behind(self.core)));
-        Events { service, receiver, responses: Unframer::default(), events: VecDeque::new() }
+        Events {
+            account: Rc::clone(&self.account),
+            service,
+            receiver,
+            responses: Unframer::default(),
+            events: VecDeque::new(),
+        }
     }
 }
 
 /// The events of the watched keys.
 pub struct Events {
+    account: Rc<Account>,
     service: Pin<Box<dyn Future<Output = StreamEnd<Status>>>>,
     receiver: OutboxReceiver,
     responses: Unframer,
@@ -112,19 +119,27 @@ pub struct Events {
 }
 
 impl Events {
-    /// The next event.
+    /// The next event. Each caller gets a copy of its value, so callers take turns when memory is short.
     ///
     /// # Errors
     /// If the watch is canceled, for example because the caller may no longer read the key, or if the member is left
     /// behind.
     pub async fn next(&mut self) -> Result<mvccpb::Event, Status> {
+        let mut grant = None;
         loop {
             if let Some(event) = self.events.pop_front() {
                 return Ok(event);
             }
             let Some(message) = self.responses.take() else {
+                let next = async {
+                    poll_fn(|context| self.receiver.poll_queued(context)).await;
+                    if grant.is_none() {
+                        grant = Some(self.account.grant(Pool::Memory, self.receiver.queued_bytes()).await);
+                    }
+                    poll_fn(|context| self.receiver.poll_next(context)).await
+                };
                 let frames = tokio::select! {
-                    frames = poll_fn(|context| self.receiver.poll_next(context)) => frames,
+                    frames = next => frames,
                     end = &mut self.service => match end {
                         StreamEnd::Interrupted(status) => return Err(status),
                         _ => None,
@@ -133,6 +148,7 @@ impl Events {
                 self.responses.push(frames.ok_or(EtcdError::Stopped)?);
                 continue;
             };
+            grant = None;
             let response = WatchResponse::decode(message).expect("the member encodes valid responses");
             if response.canceled {
                 let reason = match response.compact_revision {

@@ -9,8 +9,9 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
+use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
-use kvorum_admission::{Account, Charge, Purpose};
+use kvorum_admission::{Account, Charge, Pool, Purpose};
 use kvorum_api::etcdserverpb::WatchRequest;
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::{Code, EtcdError};
@@ -203,10 +204,18 @@ impl Watch {
     ) {
         // Responses must not restart its timer.
         let mut interrupted = pin!(interruption(&self.context.core, &call));
+        let account = stream.account().cloned();
         loop {
             let may_end = !receiver.is_inside_message();
-            let frames = tokio::select! {
-                frames = poll_fn(|context| receiver.poll_next(context)) => frames,
+            // One write can reach thousands of streams. Each takes its next piece only with a grant.
+            let next = async {
+                let bytes = poll_fn(|context| receiver.poll_queued(context)).await;
+                let grant =
+                    OptionFuture::from(account.as_ref().map(|account| account.grant(Pool::Memory, bytes))).await;
+                (poll_fn(|context| receiver.poll_next(context)).await, grant)
+            };
+            let (frames, _grant) = tokio::select! {
+                next = next => next,
                 () = poll_fn(|context| stream.poll_reset(context)) => return,
                 status = &mut interrupted, if may_end => return stream.finish(Err(status)),
             };

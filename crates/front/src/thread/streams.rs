@@ -45,6 +45,8 @@ impl<'a> ServerStream<'a> {
     pub async fn send(&mut self, frame: Bytes) -> Result<(), StreamAborted> {
         self.replies.core.metrics.client_sent_bytes_total.add(frame.len() as u64);
         self.replies.count_stream(self.call, self.call.identity.as_ref(), &Load::sent(frame.len()));
+        let _unsent =
+            self.stream.account().map(|account| account.charge(kvorum_admission::Purpose::Transfer, frame.len()));
         // `send` itself detects that the client disconnected.
         tokio::select! {
             sent = self.stream.send(frame) => if sent { Ok(()) } else { Err(StreamAborted::ClientGone) },

@@ -298,6 +298,12 @@ enum StreamSink {
 }
 
 impl StreamResponder {
+    /// The account in which the caller must count what it has not sent yet. `None` if the member itself receives the
+    /// responses: it takes them as a whole, and counts them itself.
+    pub fn account(&self) -> Option<&Rc<Account>> {
+        if let StreamSink::Connection { account, .. } = &self.sink { Some(account) } else { None }
+    }
+
     /// Sends a message, subject to the client's flow control. Returns false once the client has disconnected.
     pub async fn send(&mut self, frame: Bytes) -> bool {
         self.send_messages(frame, 1).await
