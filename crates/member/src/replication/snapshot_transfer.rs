@@ -85,6 +85,7 @@ impl Snapshots {
 
         let disk = DatabaseDisk {
             backend: Arc::downgrade(&self.backend),
+            core: Arc::downgrade(core),
             file: ReadFile::current(&self.backend),
             folder: self.folder.clone(),
             limits: core.config.requests.copy_limits,

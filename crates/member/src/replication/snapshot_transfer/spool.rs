@@ -21,6 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 use super::INTERRUPTED;
+use crate::core::Core;
 use crate::storage::database_copies::{CopyEvent, SPACE_CHECK};
 use crate::storage::growth::{ReadFile, is_short};
 
@@ -31,17 +32,21 @@ const GROWTH_SHARE: u64 = 4;
 pub trait Disk: Send + 'static {
     fn database_bytes(&self) -> u64;
     fn free_bytes(&self) -> u64;
+    /// Whether the disk is a tmpfs. A spool there would take memory that no measurement sees.
+    fn is_in_memory(&self) -> bool;
     fn limits(&self) -> CopyLimits;
     fn create_spool(&self) -> io::Result<File>;
 
     fn has_room_for(&self, spool_bytes: u64) -> bool {
-        self.free_bytes().checked_sub(spool_bytes).is_some_and(|left| !is_short(spool_bytes, left, self.limits()))
+        let left = self.free_bytes().checked_sub(spool_bytes).filter(|_| !self.is_in_memory());
+        left.is_some_and(|left| !is_short(spool_bytes, left, self.limits()))
     }
 }
 
 pub struct DatabaseDisk {
     /// A transfer must not keep the database of a stopped member open.
     pub backend: Weak<LmdbBackend>,
+    pub core: Weak<Core>,
     pub file: ReadFile,
     /// Any folder on the database's disk.
     pub folder: PathBuf,
@@ -55,7 +60,12 @@ impl Disk for DatabaseDisk {
 
     /// A file system that does not report its free space stops no copy.
     fn free_bytes(&self) -> u64 {
-        available_bytes(&self.folder).unwrap_or(u64::MAX)
+        let memory_bytes = self.core.upgrade().map_or(u64::MAX, |core| core.memory_for_files());
+        available_bytes(&self.folder).unwrap_or(u64::MAX).min(memory_bytes)
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.core.upgrade().is_some_and(|core| core.budget.database_file_max().is_some())
     }
 
     fn limits(&self) -> CopyLimits {
@@ -68,9 +78,10 @@ impl Disk for DatabaseDisk {
 }
 
 /// After a copy was aborted for lack of space, refuses the next one until there is room for a spool. Otherwise each
-/// attempt would enlarge the database further, until the disk is full.
+/// attempt would enlarge the database further, until the disk is full. A tmpfs never has that room, and the memory
+/// budget limits the database there.
 pub fn check_retry(disk: &impl Disk, copy_bytes: u64, has_filled_disk: &AtomicBool) -> Result<(), String> {
-    if has_filled_disk.load(Ordering::Relaxed) && !disk.has_room_for(copy_bytes) {
+    if has_filled_disk.load(Ordering::Relaxed) && !disk.is_in_memory() && !disk.has_room_for(copy_bytes) {
         return Err(lack_of_space(disk, copy_bytes));
     }
     has_filled_disk.store(false, Ordering::Relaxed);
@@ -276,6 +287,7 @@ mod tests {
     struct FakeDisk {
         size_bytes: u64,
         grown_bytes: AtomicU64,
+        is_in_memory: bool,
     }
 
     impl Disk for FakeDisk {
@@ -285,6 +297,10 @@ mod tests {
 
         fn free_bytes(&self) -> u64 {
             self.size_bytes - self.database_bytes()
+        }
+
+        fn is_in_memory(&self) -> bool {
+            self.is_in_memory
         }
 
         fn limits(&self) -> CopyLimits {
@@ -304,7 +320,11 @@ mod tests {
             pieces.chain([CopyEvent::Ended]).all(|event| sender.blocking_send(event).is_ok())
         });
         let copy = OutgoingCopy::new(events, COPY_BYTES);
-        let guard = Guard::new(&copy, FakeDisk { size_bytes, grown_bytes: AtomicU64::new(0) }, Arc::default());
+        let guard = Guard::new(
+            &copy,
+            FakeDisk { size_bytes, is_in_memory: false, grown_bytes: AtomicU64::new(0) },
+            Arc::default(),
+        );
         (copy, guard, transaction)
     }
 
@@ -332,6 +352,18 @@ mod tests {
         copy.0.lock().spool.as_ref().expect("a spool").file.write_all_at(b"x", 15).expect("written");
         assert!(copy.next_piece().is_ok());
         assert!(copy.next_piece().is_err());
+    }
+
+    #[test]
+    fn in_a_tmpfs_nothing_is_spooled_and_an_aborted_copy_may_be_tried_again() {
+        let (copy, mut guard, _reader) = begin(10 * COPY_BYTES);
+        guard.disk.is_in_memory = true;
+        guard.disk.grown_bytes.store(COPY_BYTES, Ordering::Relaxed);
+        assert!(guard.check() && copy.0.lock().spool.is_none());
+
+        guard.disk.grown_bytes.store(8 * COPY_BYTES, Ordering::Relaxed);
+        assert!(!guard.check() && matches!(copy.0.lock().end, Some(Err(_))));
+        assert_eq!(check_retry(&guard.disk, COPY_BYTES, &guard.has_filled_disk), Ok(()));
     }
 
     #[test]
