@@ -141,8 +141,7 @@ impl Connection {
     /// Fails if the configuration is invalid, or outside of a tokio runtime.
     pub fn lazy(config: Config) -> Result<Self> {
         let transport = Http2::start(&config)?;
-        let budget = transport.budget();
-        let connection = Self::with_budget(transport, budget, config);
+        let connection = Self::over(transport, config);
         connection.inner.runtime.get_or_init(Handle::current);
         Ok(connection)
     }
@@ -153,7 +152,9 @@ impl Connection {
     /// # Panics
     /// Outside of a tokio runtime, if [`Config::auto_sync`] is on.
     pub fn over(transport: impl Transport, config: Config) -> Self {
-        Self::with_budget(transport, Arc::new(Budget::new()), config)
+        // All connections over one pool share its retry budget. The gRPC proxy makes one for each call with a token.
+        let budget = (&transport as &dyn Any).downcast_ref().map_or_else(|| Arc::new(Budget::new()), Http2::budget);
+        Self::with_budget(transport, budget, config)
     }
 
     fn with_budget<T: Transport>(transport: T, budget: Arc<Budget>, config: Config) -> Self {

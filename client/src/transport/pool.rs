@@ -903,6 +903,14 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn connections_over_one_pool_share_its_retry_budget() {
+        let config = Config::new([start_server().await]);
+        let pool = Http2::start(&config).unwrap();
+        let connection = crate::Connection::over(pool.clone(), config.token("of a caller"));
+        assert!(Arc::ptr_eq(connection.budget(), &pool.budget()));
+    }
+
     #[test]
     fn endpoints_cannot_be_set_outside_of_a_runtime() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
