@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::Code;
@@ -16,10 +17,13 @@ use kvorum_client::Connection;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, Receiver, Sender, UnboundedSender, WeakSender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep_until};
 
 use crate::grpc::{Reply, Requests, Status};
 use crate::kv::{decode, encode};
-use crate::limits::{KEEP_ALIVE_BYTES, KEEP_ALIVE_PAUSE, KEEP_ALIVE_QUEUE_MAX, STREAM_KEEP_ALIVES_MAX};
+use crate::limits::{
+    KEEP_ALIVE_BYTES, KEEP_ALIVE_PATIENCE_MIN, KEEP_ALIVE_PAUSE, KEEP_ALIVE_QUEUE_MAX, STREAM_KEEP_ALIVES_MAX,
+};
 use crate::unread::UnreadGuard;
 use crate::upstream::{Caller, Upstream};
 
@@ -171,12 +175,13 @@ impl Waiting {
 /// The task that owns a stream to the cluster, and opens it again when it breaks. Ends with its last client.
 async fn run(connection: Connection, mut requests: Receiver<Request>) {
     let mut waiting = Waiting::default();
+    let mut patience = KEEP_ALIVE_PATIENCE_MIN;
     loop {
         if waiting.leases.is_empty() {
             let Some(request) = requests.recv().await else { return };
             waiting.add(request);
         }
-        match exchange(&connection, &mut requests, &mut waiting).await {
+        match exchange(&connection, &mut requests, &mut waiting, &mut patience).await {
             Ok(()) => return,
             // Renewing twice does no harm.
             Err(status) if status.code == Code::Unavailable => tokio::time::sleep(KEEP_ALIVE_PAUSE).await,
@@ -185,21 +190,34 @@ async fn run(connection: Connection, mut requests: Receiver<Request>) {
     }
 }
 
-/// Uses one stream until it breaks. Returns Ok when there are no clients any more.
+/// Uses one stream until it breaks, or is silent for `patience`. Returns Ok when there are no clients any more.
+///
+/// `patience` doubles with each silent stream, and otherwise follows the time of the answers. So the streams of a slow
+/// cluster are kept.
 async fn exchange(
     connection: &Connection,
     requests: &mut Receiver<Request>,
     waiting: &mut Waiting,
+    patience: &mut Duration,
 ) -> Result<(), Status> {
     let message = |lease_id: i64| encode(&LeaseKeepAliveRequest { id: lease_id });
     let (mut send, mut receive) = connection.forward_stream(KEEP_ALIVE).await?;
     for lease_id in waiting.restart() {
         send.send(message(lease_id))?;
     }
+
+    let mut silent_since = Instant::now();
     loop {
         tokio::select! {
+            () = sleep_until(silent_since + *patience), if !waiting.leases.is_empty() => {
+                *patience *= 2;
+                return Err(Status::new(Code::Unavailable, "the member answers no renewal"));
+            }
             request = requests.recv() => {
                 let Some(request) = request else { return Ok(()) };
+                if waiting.leases.is_empty() {
+                    silent_since = Instant::now();
+                }
                 let lease_id = request.lease_id;
                 if waiting.add(request) {
                     send.send(message(lease_id))?;
@@ -212,6 +230,9 @@ async fn exchange(
                 let Some(answer) = answer? else {
                     return Err(Status::new(Code::Unavailable, "the cluster ended the stream"));
                 };
+                *patience = (3 * silent_since.elapsed()).max(KEEP_ALIVE_PATIENCE_MIN);
+                silent_since = Instant::now();
+
                 let LeaseKeepAliveResponse { id, .. } = decode(answer.clone())?;
                 if waiting.answer(id, &Ok(answer)) {
                     send.send(message(id))?;

@@ -156,6 +156,10 @@ pub const KEEP_ALIVE_BYTES: usize = 256;
 /// Keep-alive requests of all clients that wait to be sent. Then streams wait.
 pub const KEEP_ALIVE_QUEUE_MAX: usize = 1024;
 
+/// The shortest time for which a keep-alive stream to the cluster may leave all renewals unanswered, before the proxy
+/// tries another member. A lease of 5 s, renewed after a third of that, then survives a frozen member.
+pub const KEEP_ALIVE_PATIENCE_MIN: Duration = Duration::from_secs(1);
+
 /// Pause before a keep-alive stream to the cluster is opened again.
 pub const KEEP_ALIVE_PAUSE: Duration = Duration::from_millis(100);
 

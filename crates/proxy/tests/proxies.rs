@@ -594,6 +594,29 @@ fn clients_of_the_proxy_survive_the_death_of_a_member() {
     });
 }
 
+#[test]
+fn leases_are_renewed_in_time_whichever_member_is_frozen() {
+    run(async {
+        let program = Program::new("kvorum", &kvorum());
+        let mut cluster = Cluster::bootstrap(&[&program; 3], &[QUICK_ELECTIONS]).await;
+        let urls = cluster.urls();
+        let proxy = grpc_proxy(&Vec::from_iter(urls.iter().map(String::as_str)), &[]);
+        let lease = proxy.client().grant(15).await;
+        let mut keep_alive = proxy.client().keep_alive().await;
+        assert_eq!(keep_alive.renew(lease).await, 15);
+
+        // The proxy's pings alone would end the stream to a frozen member after 30 s.
+        let leader = cluster.leader().await;
+        for frozen in [leader + 1, leader + 2, leader].map(|index| index % 3) {
+            cluster.members[frozen].signal(kvorum_testkit::process::Signal::STOP);
+            let renewed = tokio::time::timeout(std::time::Duration::from_secs(15), keep_alive.renew(lease)).await;
+            assert_eq!(renewed, Ok(15));
+            cluster.members[frozen].signal(kvorum_testkit::process::Signal::CONT);
+            cluster.members[frozen].put_eventually("awake").await;
+        }
+    });
+}
+
 /// A port with TLS may log each request without TLS as a failure.
 #[test]
 fn the_gateway_probes_only_for_plain_clients_and_stops_if_no_endpoint_understands() {
