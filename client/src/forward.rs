@@ -19,6 +19,14 @@ impl Connection {
         self.exchange(method::of_path(path), message, deadline_after(self.timeout())).await
     }
 
+    /// Like [`Self::forward`], for a request that changes nothing, although its method can.
+    #[doc(hidden)]
+    pub async fn forward_read(&self, path: &'static str, message: Bytes) -> Result<Bytes> {
+        self.check_size(message.len())?;
+        let method = method::of_path(path).repeated(method::Repeat::Always);
+        self.exchange(method, message, deadline_after(self.timeout())).await
+    }
+
     /// Opens a stream for encoded messages, without retrying or reopening it. Waits for a connection within the
     /// timeout; the stream itself has no time limit.
     ///

@@ -7,12 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
-use tokio::time::{Instant, sleep, sleep_until};
+use kvorum_api::etcdserverpb::MemberListRequest;
+use prost::Message as _;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::classify;
 use crate::backoff::Backoff;
 use crate::budget::Budget;
 use crate::error::{Error, Result};
+use crate::method;
 use crate::transport::{CallHead, Http2, Member, Transport as _};
 
 /// A call whose response is overdue checks with this backoff whether it may be retried at another member. The maximum
@@ -51,7 +54,7 @@ impl Hedger<'_> {
     }
 
     /// Makes an attempt of a call that is safe to repeat. A read may rightly take long, so it is late only when its
-    /// member has sent nothing at all for a while.
+    /// member [is silent](Self::until_silent).
     pub(super) async fn read(self, head: CallHead, message: &Bytes) -> Result<Bytes> {
         let (began, head) = (Instant::now(), &head);
         let member = self.pool.member_for(head).await.map_err(classify)?;
@@ -62,13 +65,28 @@ impl Hedger<'_> {
             return send(member).await;
         }
 
-        let until_late = async {
-            let due = || member.last_received().max(began) + self.budget.prompt_answer_time();
-            while let Some(due) = Some(due()).filter(|due| *due > Instant::now()) {
-                sleep_until(due).await;
+        self.race(&member, head, send(member.clone()), self.until_silent(&member, head, began), send).await
+    }
+
+    /// Completes when `member` has sent nothing for the time of a prompt answer. After half of that time, it gets a
+    /// small linearizable read, which it answers if it is only busy with a long call. One such read serves all calls.
+    async fn until_silent(self, member: &Member, head: &CallHead, began: Instant) {
+        loop {
+            let (since, time) = (member.last_received().max(began), self.budget.prompt_answer_time());
+            sleep_until(since + time / 2).await;
+            if member.last_received() <= since && member.tickets().claim_check(time / 2) {
+                let head = CallHead { path: method::MEMBER_LIST.path, require_leader: false, ..head.clone() };
+                let request = MemberListRequest { linearizable: true }.encode_to_vec().into();
+                drop(timeout_at(since + time, member.ask(&head, request)).await);
             }
-        };
-        self.race(&member, head, send(member.clone()), until_late, send).await
+
+            if member.last_received() <= since {
+                sleep_until(since + time).await;
+            }
+            if member.last_received() <= since {
+                return;
+            }
+        }
     }
 
     /// Waits for `first`, the attempt at `member`. After `until_late`, it makes a second one with `repeat`.

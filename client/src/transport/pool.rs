@@ -252,6 +252,11 @@ impl Member {
         self.connection.last_received()
     }
 
+    /// Makes a call that says nothing about how the pool should treat this member.
+    pub(crate) async fn ask(&self, head: &CallHead, message: Bytes) -> Result<Bytes, Failure> {
+        self.connection.unary(head, message).await
+    }
+
     /// Records that another member has answered a call for which this one is late.
     pub(crate) fn record_outrun(&self) {
         self.tickets().set_outrun(true);

@@ -51,6 +51,8 @@ struct State {
     write_time: Duration,
     /// Whether this member lost the race for a repeated call to another member, and has answered no call since.
     is_outrun: bool,
+    /// When a late call last checked whether the member still answers.
+    checked_at: Option<Instant>,
 }
 
 impl Tickets {
@@ -58,8 +60,14 @@ impl Tickets {
         // The clock tells apart processes that were cloned together with their random keys.
         let clock = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
         let last_id = WriteId([random() ^ clock, random()]);
-        let state =
-            State { floor: None, ask_at: Instant::now(), last_id, write_time: Duration::ZERO, is_outrun: false };
+        let state = State {
+            floor: None,
+            ask_at: Instant::now(),
+            last_id,
+            write_time: Duration::ZERO,
+            is_outrun: false,
+            checked_at: None,
+        };
         Self { state: Mutex::new(state), route: watch::Sender::new(Route::Unneeded) }
     }
 
@@ -132,6 +140,16 @@ impl Tickets {
 
     pub fn write_time(&self) -> Duration {
         self.state.lock().write_time
+    }
+
+    /// Whether the caller should check that the member still answers, because no other call has within `interval`.
+    pub fn claim_check(&self, interval: Duration) -> bool {
+        let (now, mut state) = (Instant::now(), self.state.lock());
+        let is_due = state.checked_at.is_none_or(|checked_at| checked_at + interval <= now);
+        if is_due {
+            state.checked_at = Some(now);
+        }
+        is_due
     }
 
     pub fn set_outrun(&self, is_outrun: bool) {

@@ -208,11 +208,19 @@ impl Kv {
     async fn txn(&self, path: &'static str, connection: &Connection, message: Bytes) -> Result<Bytes, Status> {
         let request: TxnRequest = decode(message.clone())?;
         let mut written = Vec::new();
+        collect_writes(&request, false, &mut written, TXN_LEVELS_MAX)?;
+        let is_read = written.is_empty();
+        let forward = async |message| match is_read {
+            true => connection.forward_read(path, message).await,
+            false => connection.forward(path, message).await,
+        };
+
+        written.clear();
         collect_writes(&request, true, &mut written, TXN_LEVELS_MAX)?;
         let written = all_if_many(written);
         if self.namespace.is_empty() {
             drop(request);
-            return self.write(&written, connection.forward(path, message)).await;
+            return self.write(&written, forward(message)).await;
         }
         if !has_keys(&request) {
             return Err(EtcdError::EmptyKey.into());
@@ -222,7 +230,7 @@ impl Kv {
         let Some(request_op::Request::RequestTxn(request)) = whole.request else { return Err(malformed()) };
         let message = encode(&request);
         drop(request);
-        let reply = self.write(&written, connection.forward(path, message)).await?;
+        let reply = self.write(&written, forward(message)).await?;
         let mut reply: TxnResponse = decode(reply)?;
         reply.responses.iter_mut().for_each(|response| namespace::leave_operation(&self.namespace, response));
         Ok(encode(&reply))
