@@ -17,7 +17,7 @@ use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trai
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
-use crate::limits::{COPIED_MESSAGE_BYTES_MAX, LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_TIME_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{COPIED_MESSAGE_BYTES_MAX, LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_SILENCE_MAX, REQUEST_BYTES_MAX};
 use crate::unread::{Unread, UnreadGuard};
 
 /// The messages of a request.
@@ -26,15 +26,13 @@ pub struct Requests {
     frames: MessageFrames,
     /// Counts what `frames` holds, and the last message.
     unfinished: UnreadGuard,
-    /// When the large message in `frames` must be complete.
-    due: Option<Instant>,
     unread: Arc<Unread>,
 }
 
 impl Requests {
     pub fn new(body: Body, encoding: Option<&HeaderValue>, unread: &Arc<Unread>) -> Self {
         let frames = MessageFrames::new(REQUEST_BYTES_MAX, encoding, false);
-        Self { body, frames, unfinished: unread.hold(0), due: None, unread: Arc::clone(unread) }
+        Self { body, frames, unfinished: unread.hold(0), unread: Arc::clone(unread) }
     }
 
     /// The count of the connection.
@@ -49,7 +47,6 @@ impl Requests {
             let bytes = self.frames.waiting_bytes() + message.as_ref().map_or(0, Bytes::len);
             self.unfinished = self.unread.hold(bytes);
             if message.is_some() {
-                self.due = None;
                 return Ok(message);
             }
             if self.frames.waiting_bytes() > 0 && self.unread.is_full() {
@@ -68,10 +65,9 @@ impl Requests {
         if self.frames.waiting_bytes() < LARGE_MESSAGE_BYTES_MIN {
             return Ok(piece.await);
         }
-        let due = *self.due.get_or_insert_with(|| Instant::now() + LARGE_MESSAGE_TIME_MAX);
         // Boxed, or every call would have the size of a timer.
-        Box::pin(tokio::time::timeout_at(due, piece)).await.map_err(|_| {
-            let text = format!("the request did not arrive within {} s", LARGE_MESSAGE_TIME_MAX.as_secs());
+        Box::pin(tokio::time::timeout(LARGE_MESSAGE_SILENCE_MAX, piece)).await.map_err(|_| {
+            let text = format!("no more of the request has arrived for {} s", LARGE_MESSAGE_SILENCE_MAX.as_secs());
             Status::new(Code::DeadlineExceeded, text)
         })
     }

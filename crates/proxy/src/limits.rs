@@ -43,9 +43,9 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Largest request, as in etcd's proxy.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// A request of which at least this much has arrived must be complete within this time, as at a member.
+/// A request of which at least this much has arrived is rejected if no more of it comes for this time.
 pub const LARGE_MESSAGE_BYTES_MIN: usize = 64 * 1024;
-pub const LARGE_MESSAGE_TIME_MAX: Duration = Duration::from_secs(60);
+pub const LARGE_MESSAGE_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Bytes of unread replies and events and of unfinished requests of one connection, and of all. Above the first
 /// limit, further calls of that connection are refused with "too many requests"; above the second, those of every
