@@ -74,7 +74,8 @@ fn kinds() -> Vec<Kind> {
             fields: pb::InternalRaftRequest::FIELDS,
             read: |message| match decode_request(&message) {
                 Err(DecodeError::NestedTooDeeply) => unreachable!("random messages are not nested so deeply"),
-                read => encoded(read),
+                // etcd skips our own field.
+                read => encoded(read.map(|request| pb::InternalRaftRequest { revision_jump: None, ..request })),
             },
             reencode: reencode::<pb::InternalRaftRequest>,
         });

@@ -357,7 +357,7 @@ fn a_write_that_one_disk_has_forgotten_survives_at_a_running_member() {
     });
 }
 
-/// The member founds its cluster again, because the others are down, and etcd does not tell it of its loss.
+/// The member founds its cluster again, because it does not wait for the others, and etcd does not tell it of its loss.
 #[test]
 fn an_emptied_founder_lets_the_member_of_etcd_with_the_newest_log_win() {
     run(async {
@@ -368,7 +368,7 @@ fn an_emptied_founder_lets_the_member_of_etcd_with_the_newest_log_win() {
         holder.kill();
         lose_disk(emptied);
 
-        emptied.set_flags(timers(100, 3_000));
+        emptied.set_flags([timers(100, 3_000), vec!["--wait-for-founders=false".to_owned()]].concat());
         launch_again(emptied).await;
 
         // The member without the write campaigns first.
