@@ -15,7 +15,6 @@ use kvorum_api::{Code, EtcdError};
 use kvorum_net::bodies::Body;
 use kvorum_net::grpc::{CONTENT_TYPE, MessageFrames, append_status, head_of, trailers};
 use tokio::sync::SemaphorePermit;
-use tokio::time::Instant;
 
 use crate::limits::{COPIED_MESSAGE_BYTES_MAX, LARGE_MESSAGE_BYTES_MIN, LARGE_MESSAGE_SILENCE_MAX, REQUEST_BYTES_MAX};
 use crate::unread::{Unread, UnreadGuard};
