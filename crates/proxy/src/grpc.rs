@@ -225,17 +225,31 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_large_request_must_arrive_within_a_minute() {
+    async fn a_large_request_may_pause_for_a_minute() {
         for (bytes, code, seconds) in [(64 * 1024 - 1, None, 600), (64 * 1024, Some(Code::DeadlineExceeded), 60)] {
             let (body, _client) = body_with([&head(100_000)[..], &vec![0; bytes - 5]].concat()).await;
             let mut requests = Requests::new(body, None, &Unread::new(&Arc::default()));
-            let began = Instant::now();
+            let began = tokio::time::Instant::now();
             let ended = tokio::time::timeout(Duration::from_secs(600), requests.next()).await.ok();
             assert_eq!(
                 (ended.map(|ended| ended.expect_err("no message").code), began.elapsed().as_secs()),
                 (code, seconds)
             );
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_request_may_take_any_time_while_it_moves() {
+        let (body, mut client) = body_with([&head(100_010)[..], &[0; 100_000]].concat()).await;
+        tokio::spawn(async move {
+            for _ in 0..10 {
+                tokio::time::sleep(Duration::from_secs(50)).await;
+                client.send_data(Bytes::from_static(&[0]), false).expect("the stream is open");
+            }
+            std::future::pending::<()>().await;
+        });
+        let message = Requests::new(body, None, &Unread::new(&Arc::default())).next().await;
+        assert_eq!(message.map(|message| message.map(|message| message.len())), Ok(Some(100_010)));
     }
 
     #[tokio::test]

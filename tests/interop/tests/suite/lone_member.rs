@@ -60,7 +60,7 @@ fn a_member_without_peers_rejects_raft_messages_and_lease_requests() {
             }
 
             let metadata = Some(raftpb::SnapshotMetadata { index: Some(1_000), ..Default::default() });
-            let snapshot = Some(raftpb::Snapshot { metadata, ..Default::default() }.into());
+            let snapshot = Some(raftpb::Snapshot { metadata, ..Default::default() });
             let snapshot = raftpb::Message { snapshot, ..message(MessageType::MsgSnap) }.encode_to_vec();
             let body = [&(snapshot.len() as u64).to_be_bytes()[..], &snapshot].concat();
             assert_eq!(request(&member, cluster_id, from, "POST /raft/snapshot", &body), 412);
