@@ -7,15 +7,20 @@ use std::path::{Path, PathBuf};
 use kvorum_store::backend::BackendError;
 
 use super::finding::{Damage, Flaw};
-use super::generations::{LiveDatabase, OUTVOTED_MARK, UNCONFIRMED_MARK, remove_mark, write_mark};
+use super::generations::{COPIED_MARK, LiveDatabase, OUTVOTED_MARK, UNCONFIRMED_MARK, remove_mark, write_mark};
 use super::{Generation, LmdbBackend};
 
-const MARKS: [&str; 2] = [UNCONFIRMED_MARK, OUTVOTED_MARK];
+const MARKS: [&str; 3] = [UNCONFIRMED_MARK, COPIED_MARK, OUTVOTED_MARK];
 
 impl Generation {
-    /// Whether the database was taken over from etcd, or was outvoted, and no other member has confirmed it since.
+    /// Whether the database came from etcd, or was outvoted, and no other member has confirmed it since.
     pub fn is_in_doubt(&self) -> bool {
         MARKS.iter().any(|mark| self.directory().join(mark).exists())
+    }
+
+    /// Whether the database is in doubt, and shares any damage with the member of etcd that sent it.
+    pub fn is_copied_from_etcd(&self) -> bool {
+        self.directory().join(COPIED_MARK).exists()
     }
 
     pub fn was_outvoted(&self) -> bool {

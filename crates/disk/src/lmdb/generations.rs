@@ -49,6 +49,9 @@ const GIVEN_BACK_MARK: &str = "given-back";
 /// exists until another member has confirmed the keys.
 pub(super) const UNCONFIRMED_MARK: &str = "unconfirmed";
 
+/// Like [`UNCONFIRMED_MARK`], for a database that etcd has sent. It has any damage that the sender's has.
+pub(super) const COPIED_MARK: &str = "copied-from-etcd";
+
 /// Marker file in an environment whose keys differ from those on which other members agree.
 pub(super) const OUTVOTED_MARK: &str = "outvoted";
 
@@ -56,8 +59,16 @@ pub(super) const LOCK_FILE: &str = "lock.mdb";
 
 /// All files that Kvorum puts into an environment's folder, in the order of their removal. A folder without `DATA_FILE`
 /// is not an environment.
-const OWN_FILES: [&str; 7] =
-    [DATA_FILE, LOCK_FILE, TAKEN_OVER_MARK, RECEIVED_MARK, GIVEN_BACK_MARK, UNCONFIRMED_MARK, OUTVOTED_MARK];
+const OWN_FILES: [&str; 8] = [
+    DATA_FILE,
+    LOCK_FILE,
+    TAKEN_OVER_MARK,
+    RECEIVED_MARK,
+    GIVEN_BACK_MARK,
+    UNCONFIRMED_MARK,
+    COPIED_MARK,
+    OUTVOTED_MARK,
+];
 
 /// The files of a live environment.
 pub struct LiveDatabase {
@@ -91,6 +102,11 @@ impl PreparedGeneration {
     /// [`LmdbBackend::clear_received_mark`].
     pub fn mark_received(&self) -> Result<(), BackendError> {
         write_mark(&self.temporary, RECEIVED_MARK)
+    }
+
+    /// Marks the environment as made from a file without checksums that another member has sent.
+    pub fn mark_copied_from_etcd(&self) -> Result<(), BackendError> {
+        write_mark(&self.temporary, COPIED_MARK)
     }
 }
 

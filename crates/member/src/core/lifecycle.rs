@@ -28,7 +28,8 @@ pub struct Lifecycle {
     sends_clients_away: watch::Sender<bool>,
     /// The damage in the database because of which the member has withdrawn. See `integrity::damage`.
     damage: OnceLock<String>,
-    /// Notified when a compaction's hash suggests that this member has wrong keys. See `integrity::self_check`.
+    /// Notified when this member may have wrong keys, as after a differing hash of a compaction. See
+    /// `integrity::self_check`.
     pub suspicion: Notify,
     /// True once the member needs a new start, which can bring back its lost or damaged data.
     wants_restart: watch::Sender<bool>,

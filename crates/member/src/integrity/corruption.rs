@@ -56,6 +56,8 @@ pub trait View {
     fn finished_hashes(&self) -> Vec<FinishedHash>;
     /// The current revision of this member's store.
     fn revision(&self) -> i64;
+    /// Whether this member's data are an unconfirmed copy of a peer's, and so no evidence of their own.
+    fn has_copied_data(&self) -> bool;
     /// The hash of this member's data up to `revision`; 0 means the current revision.
     fn own_hash(&self, revision: i64) -> impl Future<Output = Result<HashKv, String>>;
     fn peer_hash(
@@ -165,56 +167,77 @@ pub async fn check_at_start<V: View>(view: &V) -> Result<(), String> {
 /// Whether this member has the same keys and revisions as its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
-    /// At least one peer has the same.
+    /// A peer has the same, and more votes are for these data than against them.
     Equal,
-    /// At least one peer provably has others, and none has the same.
+    /// At least one peer provably has others, and the votes do not decide.
     Different,
-    /// Like `Different`, and two voters agree with each other. So this member is the one with wrong data.
+    /// At least two voters agree on other data, and they are more than the votes for these.
     Outvoted,
     Unknown,
 }
 
 /// The outcome of asking all peers once.
-enum Round {
-    Equal,
-    /// No peer has the same data. These peers provably have others.
-    Dissent(Vec<(Member, PeerHash)>),
+#[derive(Default)]
+struct Round {
+    /// Whether any peer has the same data, even a learner.
+    has_agreement: bool,
+    /// The voters that have the same data, including this member unless its data are a copy.
+    votes: usize,
+    /// The peers that provably have other data.
+    dissenters: Vec<(Member, PeerHash)>,
 }
 
-/// Compares this member's data with those of its peers. Two members do not get the same damage independently, so one
-/// that agrees is enough. As for an alarm, a difference counts only if a second comparison finds it too.
+impl Round {
+    fn is_won_against(&self, votes: usize) -> bool {
+        self.has_agreement && (self.votes > votes || votes == 0)
+    }
+
+    fn is_won(&self) -> bool {
+        self.is_won_against(self.dissenters.iter().filter(|(member, _)| !member.is_learner).count())
+    }
+}
+
+/// Compares this member's data with those of its peers. Two members do not get the same damage independently, but a
+/// copy has the damage of its source, so the voters decide. As for an alarm, a difference counts only if a second
+/// comparison finds it too.
 pub async fn compare_with_peers<V: View>(view: &V) -> Comparison {
     let mut round = compare_once(view).await;
-    if matches!(&round, Round::Dissent(dissenters) if !dissenters.is_empty()) {
+    if !round.is_won() && !round.dissenters.is_empty() {
         round = compare_once(view).await;
     }
 
-    match round {
-        Round::Equal => Comparison::Equal,
-        Round::Dissent(dissenters) if dissenters.is_empty() => Comparison::Unknown,
-        Round::Dissent(dissenters) if have_two_voters_alike(view, &dissenters).await => Comparison::Outvoted,
-        Round::Dissent(_) => Comparison::Different,
+    if round.is_won() {
+        // The one voter that agrees with a copy may be its source.
+        let voters = view.peers().iter().filter(|peer| !peer.is_learner).count();
+        let lacks_witness = view.has_copied_data() && round.votes < voters.min(2);
+        if lacks_witness { Comparison::Unknown } else { Comparison::Equal }
+    } else if round.dissenters.is_empty() {
+        Comparison::Unknown
+    } else if count_voters_alike(view, &round.dissenters).await > round.votes.max(1) {
+        Comparison::Outvoted
+    } else {
+        Comparison::Different
     }
 }
 
-/// Whether another voter has the same hash as the voter that answered at the lowest revision, which all have reached. A
-/// learner does not count, because it may have just received its data from that voter.
-async fn have_two_voters_alike<V: View>(view: &V, dissenters: &[(Member, PeerHash)]) -> bool {
+/// How many voters have the hash of the voter that answered at the lowest revision, which all have reached. A learner
+/// does not count, because it may have just received its data from that voter.
+async fn count_voters_alike<V: View>(view: &V, dissenters: &[(Member, PeerHash)]) -> usize {
     let mut voters: Vec<_> = dissenters.iter().filter(|(member, _)| !member.is_learner).collect();
     voters.sort_by_key(|(_, answer)| answer.revision);
-    let Some(((_, first), others)) = voters.split_first() else { return false };
+    let Some(((_, first), others)) = voters.split_first() else { return 0 };
 
+    let mut count = 1;
     for (member, answer) in others {
         let answer = match answer.revision == first.revision {
             true => Ok(*answer),
             false => view.peer_hash(member, HashKvQuestion::at(first.revision)).await,
         };
         let compacted = |answer: &PeerHash| answer.compact_revision.max(0);
-        if answer.is_ok_and(|answer| answer.hash == first.hash && compacted(&answer) == compacted(first)) {
-            return true;
-        }
+        let is_alike = answer.is_ok_and(|answer| answer.hash == first.hash && compacted(&answer) == compacted(first));
+        count += usize::from(is_alike);
     }
-    false
+    count
 }
 
 /// Like [`compare_with_peers`], but tries again without a result, because a compaction in between spoils an attempt.
@@ -232,35 +255,41 @@ pub async fn compare_with_retries<V: View>(view: &V) -> Comparison {
 /// The peers hash between two linearizable reads, so their revision must lie between this member's revisions before
 /// and after. They hash up to their own revision, because they may have compacted a lower one.
 async fn compare_once<V: View>(view: &V) -> Round {
-    let mut dissenters = Vec::new();
-    let Ok(before) = view.own_hash(0).await else { return Round::Dissent(dissenters) };
+    let mut round = Round { votes: usize::from(!view.has_copied_data()), ..Round::default() };
+    let Ok(before) = view.own_hash(0).await else { return round };
     let witnesses = view.linearize_peers().await;
     // A member without a name is new, and has not compared its own data yet.
     let peers = view.peers();
     let left_out = peers.iter().filter(|peer| peer.name.is_empty() || !witnesses.contains(&peer.id));
     let answers = ask_all(view, HashKvQuestion::at(0), &left_out.map(|peer| peer.id).collect()).await;
     if view.linearize().await.is_err() {
-        return Round::Dissent(dissenters);
+        return round;
     }
 
+    // The voters that may still turn out to differ.
+    let mut other_votes = peers.iter().filter(|peer| !peer.is_learner).count();
     for member in peers {
         let answer = answers.iter().find(|answer| answer.member_id == member.id);
         let Some(&Answer { result: Ok(peer), .. }) = answer else { continue };
         if !(before.revision..=view.revision()).contains(&peer.revision) {
-            dissenters.push((member, peer));
+            round.dissenters.push((member, peer));
             continue;
         }
 
         let own = if peer.revision == before.revision { Ok(before) } else { view.own_hash(peer.revision).await };
         let Some(own) = own.ok().filter(|own| peer.is_compacted_like(own)) else { continue };
         if own.hash == peer.hash {
-            return Round::Equal;
+            let vote = usize::from(!member.is_learner);
+            (round.has_agreement, round.votes, other_votes) = (true, round.votes + vote, other_votes - vote);
+        } else if own.is_comparable {
+            round.dissenters.push((member, peer));
         }
-        if own.is_comparable {
-            dissenters.push((member, peer));
+        // Each further peer may cost another hash.
+        if round.is_won_against(other_votes) {
+            break;
         }
     }
-    Round::Dissent(dissenters)
+    round
 }
 
 /// The leader's periodic corruption checks.

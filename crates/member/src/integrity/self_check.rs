@@ -1,9 +1,9 @@
 //! Every member compares its own keys with its peers', to find wrong values whose checksums match.
 //!
-//! Suppose that a bit has flipped in etcd's database, which has no checksums. The take-over gives the wrong value a
-//! valid checksum. So the database stays *in doubt* until another member has the same keys, and the member compares
-//! before it serves. A database of data format 1 is compared likewise, and then gets its checksums. Bad memory can
-//! change a value before it gets its checksum too, so the comparison is repeated at the interval of the scrub.
+//! Suppose that a bit has flipped in etcd's database, which has no checksums. A take-over or a transfer gives the wrong
+//! value a valid checksum. So the database stays *in doubt* until another member has the same keys, and the member
+//! compares before it serves. A database of data format 1 is compared likewise, and then gets its checksums. Bad memory
+//! can change a value before it gets its checksum too, so the comparison is repeated at the interval of the scrub.
 //!
 //! A member that two agreeing voters contradict is *outvoted*: it treats its database as damaged ([`super::damage`]).
 //! It never judges another member and raises no alarm, so it cannot stop the others. In a *tie*, one member stands

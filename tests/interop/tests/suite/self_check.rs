@@ -128,6 +128,30 @@ async fn an_operator_decides_a_tie_of_two_members() {
 }
 
 #[tokio::test]
+async fn a_damaged_value_that_a_leader_of_etcd_sends_is_never_served() {
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let flags = [QUICK_ELECTIONS, "--snapshot-count=5", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::bootstrap(&[&Program::new("etcd", &etcd); 3], &flags).await;
+    cluster.client(0).put("account", VALUE).await;
+    for _ in 0..200 {
+        cluster.client(0).put("other", "").await;
+    }
+    cluster.agree().await;
+
+    let damaged = &mut cluster.members[0];
+    damaged.stop();
+    damage::flip_bit(&data_dir(damaged).join("member/snap"), VALUE.as_bytes());
+    damaged.restart().expect("it starts");
+    let leader = cluster.leader().await;
+    let transfer = pb::MoveLeaderRequest { target_id: cluster.members[0].id };
+    cluster.client(leader).maintenance().move_leader(transfer).await.expect("the damaged member leads");
+
+    let learner = cluster.add(&Program::under_test(), true, 0).await;
+    cluster.members[learner].launch().expect("it starts");
+    assert_serves_nothing_until_logged(&cluster.members[learner], OUTVOTED).await;
+}
+
+#[tokio::test]
 async fn the_only_member_needs_no_confirmation() {
     let mut cluster = cluster_with_value(1, &[]).await;
     let member = &mut cluster.members[0];

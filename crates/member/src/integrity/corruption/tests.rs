@@ -14,6 +14,7 @@ struct Fake {
     asked: RefCell<Vec<(u64, i64)>>,
     raised: RefCell<Vec<u64>>,
     learners: Vec<u64>,
+    is_copy: bool,
     suspects_itself: Cell<bool>,
 }
 
@@ -25,6 +26,10 @@ fn next<T: Clone>(list: &RefCell<VecDeque<T>>) -> T {
 impl View for &Fake {
     fn member_id(&self) -> MemberId {
         MemberId(OWN)
+    }
+
+    fn has_copied_data(&self) -> bool {
+        self.is_copy
     }
 
     fn is_leader(&self) -> bool {
@@ -129,6 +134,24 @@ fn a_new_member_needs_one_peer_with_the_same_data() {
     for (hash, expected) in [(7, Equal), (8, Unknown)] {
         let without_keys = fake(&[HashKv { is_comparable: false, ..own(7, 3, 10) }], &[&[peer(hash, 3, 10)]]);
         assert_eq!(wait(compare_with_peers(&&without_keys)), expected);
+    }
+}
+
+#[test]
+fn a_copy_and_its_source_are_one_vote() {
+    use Comparison::{Different, Equal, Outvoted, Unknown};
+    let (same, other) = (peer(7, 3, 10), peer(8, 3, 10));
+    for (peers, of_copy, of_original) in [
+        (vec![same.clone()], Equal, Equal),
+        (vec![same.clone(), silent()], Unknown, Equal),
+        (vec![same.clone(), other.clone()], Different, Equal),
+        (vec![same.clone(), same.clone(), other.clone()], Equal, Equal),
+        (vec![same.clone(), other.clone(), other.clone()], Outvoted, Different),
+        (vec![same.clone(), other.clone(), other.clone(), other.clone()], Outvoted, Outvoted),
+    ] {
+        let answers = Vec::from_iter(peers.iter().map(std::slice::from_ref));
+        let compare = |is_copy| wait(compare_with_peers(&&Fake { is_copy, ..fake(&[own(7, 3, 10)], &answers) }));
+        assert_eq!((compare(true), compare(false)), (of_copy, of_original), "{peers:?}");
     }
 }
 

@@ -60,6 +60,10 @@ impl CoreView {
 }
 
 impl View for CoreView {
+    fn has_copied_data(&self) -> bool {
+        self.core.files.database().is_some_and(|database| database.is_copied_from_etcd())
+    }
+
     fn member_id(&self) -> MemberId {
         self.core.config.member_id
     }

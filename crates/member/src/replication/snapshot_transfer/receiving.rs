@@ -48,7 +48,13 @@ impl Snapshots {
 
         let file = self.save(core, &mut database)?;
         record_saved(core, &message, file.length(), began);
-        self.import(core, message, |_| self.prepare(core, &file.open()?, TaskKind::Importing, file.length()))
+        self.import(core, message, |_| {
+            let prepared = self.prepare(core, &file.open()?, TaskKind::Importing, file.length())?;
+            prepared.generation.mark_copied_from_etcd()?;
+            Ok(prepared)
+        })?;
+        core.lifecycle.suspicion.notify_one();
+        Ok(())
     }
 
     /// Saves an incoming bbolt file to the snapshot folder.
