@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use http::header::{ACCEPT_LANGUAGE, CONNECTION, HOST, ORIGIN, REFERER};
+use http::header::{ACCEPT_LANGUAGE, CONNECTION, HOST, ORIGIN, REFERER, UPGRADE};
 use http::uri::Authority;
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use kvorum_api::Code;
@@ -65,13 +65,19 @@ impl<'a> ForeignPage<'a> {
     /// As [`Self::of`], for a port that serves no pages and that no program calls with a browser's headers.
     pub fn at_port_without_pages(method: &Method, uri: &Uri, headers: &'a HeaderMap) -> Option<Self> {
         // As if the port had TLS, so that a page with an `http` origin never counts as the port's own.
-        Self::of(method, uri, headers, true).or_else(|| Self::rebound(uri, headers, &[], None))
+        Self::of(method, uri, headers, true).or_else(|| Self::rebound(method, uri, headers, &[], None))
     }
 
     /// The page that may have reached a port without TLS by DNS rebinding. `own_names` are host names that the operator
     /// has given. `own_port` is the port that the connection has reached; without it, no reverse proxy is recognized.
-    pub fn rebound(uri: &Uri, headers: &'a HeaderMap, own_names: &[String], own_port: Option<u16>) -> Option<Self> {
-        if !is_from_page_without_tls(headers) {
+    pub fn rebound(
+        method: &Method,
+        uri: &Uri,
+        headers: &'a HeaderMap,
+        own_names: &[String],
+        own_port: Option<u16>,
+    ) -> Option<Self> {
+        if !is_from_page_without_tls(method, headers) {
             return None;
         }
         let host = uri.authority().cloned().or_else(|| Authority::try_from(headers.get(HOST)?.as_bytes()).ok());
@@ -107,7 +113,11 @@ impl<'a> ForeignPage<'a> {
 
 /// Whether a browser makes the request for a page without TLS. A page with TLS cannot be rebound, because no
 /// certificate would match its name.
-fn is_from_page_without_tls(headers: &HeaderMap) -> bool {
+fn is_from_page_without_tls(method: &Method, headers: &HeaderMap) -> bool {
+    // A browser names the origin with every other method.
+    if !headers.contains_key(ORIGIN) && !matches!(*method, Method::GET | Method::HEAD) {
+        return false;
+    }
     match headers.get(ORIGIN).or_else(|| headers.get(REFERER)) {
         Some(page) => page.as_bytes().starts_with(b"http://") || page == "null",
         // A page's GET to its own origin names no origin, but the page cannot remove `Accept-Language`. Browsers send
@@ -123,12 +133,12 @@ fn is_private_name(host: &str) -> bool {
 }
 
 /// Whether a reverse proxy has passed the request on with its own name in `Host`. A page can forge a proxy's headers,
-/// but neither the port in `Host` nor `Connection`. A browser always sends the latter, also through a forwarded port,
-/// and a proxy removes it.
+/// but neither the port in `Host` nor `Connection`. Every browser sends `keep-alive` there, in lower case, or opens a
+/// WebSocket, also through a forwarded port. A proxy removes that header, or writes its own.
 fn is_from_reverse_proxy(headers: &HeaderMap, host: &Authority, own_port: u16) -> bool {
     const MARKS: [&str; 4] = [CONSOLE_HEADER, "forwarded", "x-forwarded-for", "x-forwarded-host"];
     host.port_u16().unwrap_or(80) != own_port
-        && headers.get(CONNECTION).is_none_or(|options| options.as_bytes().eq_ignore_ascii_case(b"close"))
+        && headers.get(CONNECTION).is_none_or(|options| options != "keep-alive" && !headers.contains_key(UPGRADE))
         && (!headers.contains_key(ORIGIN) || MARKS.iter().any(|name| headers.contains_key(*name)))
 }
 

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use http::header::{ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use kvorum_base::golang::quote;
 use kvorum_config::Config;
 use kvorum_net::origins::{CONSOLE_HEADER, ForeignPage};
@@ -49,6 +49,15 @@ pub struct Arrival {
     pub port: u16,
 }
 
+/// Whether a request can reveal no data, and may look foreign although it is not. A browser names an origin when it
+/// loads the console's scripts, which is not ours behind a reverse proxy. And some programs' probes look like those of
+/// a rebound page.
+fn is_public(head: &Parts) -> bool {
+    let is_probe = matches!(head.uri.path(), "/health" | "/livez" | "/readyz" | "/version")
+        && !head.headers.contains_key(http::header::ORIGIN);
+    matches!(head.method, Method::GET | Method::HEAD) && (is_probe || kvorum_console::has_page(head.uri.path()))
+}
+
 impl Access {
     pub fn of(config: &Config) -> Self {
         let listen = &config.listen;
@@ -65,12 +74,16 @@ impl Access {
     /// What a request may do.
     pub fn admission<'a>(&self, head: &'a Parts, arrival: Arrival) -> Admission<'a> {
         let Parts { method, uri, headers, .. } = head;
+        if is_public(head) {
+            return Admission::Full;
+        }
+
         // Behind a reverse proxy that has no TLS and replaces `Host`, only its header shows the console as our own.
         let is_console = headers.contains_key(CONSOLE_HEADER) && !headers.contains_key("sec-fetch-site");
         let foreign = ForeignPage::of(method, uri, headers, arrival.is_secure).filter(|_| !is_console);
         let rebound = || match arrival.is_secure {
             true => None,
-            false => ForeignPage::rebound(uri, headers, &self.own_names, Some(arrival.port)),
+            false => ForeignPage::rebound(method, uri, headers, &self.own_names, Some(arrival.port)),
         };
         let Some(page) = foreign.or_else(rebound) else { return Admission::Full };
 

@@ -235,6 +235,7 @@ fn cve_2018_5702_a_rebound_page_is_rejected_by_default_and_a_reverse_proxy_is_no
             // Programs, and the member's own pages.
             ("Host: site.example:PORT".to_owned(), 200),
             ("Host: site.example:PORT|Accept-Language: *|Sec-Fetch-Mode: cors".to_owned(), 200),
+            ("Host: site.example:PORT|Accept-Language: *|Referer: http://site.example/".to_owned(), 200),
             (page("localhost:PORT"), 200),
             (page("[::1]:PORT"), 200),
             (page("own.example:PORT"), 200),
@@ -243,6 +244,8 @@ fn cve_2018_5702_a_rebound_page_is_rejected_by_default_and_a_reverse_proxy_is_no
             ("Host: front.example|Origin: https://front.example|Sec-Fetch-Site: same-origin".to_owned(), 200),
             ("Host: 127.0.0.1:PORT|Origin: https://front.example|Sec-Fetch-Site: same-origin".to_owned(), 200),
             (format!("{}|Connection: close|Kvorum-Console: 1", page("front.example")), 200),
+            (format!("{}|Connection: upgrade|Kvorum-Console: 1", page("front.example")), 200),
+            (format!("{}|Connection: Keep-Alive|Kvorum-Console: 1", page("front.example")), 200),
             ("Host: 127.0.0.1:PORT|Origin: http://front.example|Kvorum-Console: 1".to_owned(), 200),
         ] {
             assert_eq!(plain_status(client, "POST /v3/kv/put", &headers).await, code, "{headers}");
@@ -251,6 +254,11 @@ fn cve_2018_5702_a_rebound_page_is_rejected_by_default_and_a_reverse_proxy_is_no
         for (page, code) in [(rebound, 403), (page("127.0.0.1:PORT"), 101), (page("etcd:PORT"), 101)] {
             assert_eq!(plain_status(client, "GET /v3/watch", &(page + &upgrade)).await, code);
         }
+
+        // The console's scripts behind a reverse proxy, and the probe of a program that looks like a browser.
+        let script = "Host: 127.0.0.1:PORT|Origin: http://front.example";
+        assert_eq!(plain_status(client, "GET /console/api.js", script).await, 200);
+        assert_eq!(plain_status(client, "GET /version", "Host: site.example:PORT|Accept-Language: en").await, 200);
 
         // A page's GET to its own origin names no origin.
         let proxy =
