@@ -249,6 +249,12 @@ impl Data {
         self.members.values().filter(|member| member.id != self.member_id && !member.is_learner)
     }
 
+    /// Whether no member has served since the cluster was founded or restored. A restore erases the client URLs and the
+    /// removed members.
+    pub fn awaits_first_service(&self) -> bool {
+        !self.members.values().any(Member::has_started) && self.removed.is_empty()
+    }
+
     pub fn is_only_voter(&self) -> bool {
         self.own().is_some_and(|own| !own.is_learner) && self.other_voters().next().is_none()
     }

@@ -59,6 +59,19 @@ impl Start {
         };
         match &data {
             Some(data) if data.is_only_voter() => return self.force(now),
+            // A restore has dropped the record of an earlier use of the flag, and the others may only start later.
+            Some(data)
+                if data.awaits_first_service() && data.own().is_some_and(|own| self.settings.flags.has_url_of(own)) =>
+            {
+                tracing::warn!(
+                    for_why = false,
+                    hint = "remove the flag from the settings. To continue alone, restore again with only this \
+                            member in --initial-cluster",
+                    "--force-new-cluster is ignored, because this cluster has not served since it was restored or founded"
+                );
+                self.may_force = false;
+                return self.decide(now);
+            }
             Some(data) if data.own().is_some() => {
                 self.peers.add_stored(data);
                 self.peers.own_addresses.extend(own_addresses_in(data));

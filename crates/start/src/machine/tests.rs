@@ -83,6 +83,14 @@ fn a_force_flag_that_the_last_run_had_is_ignored_without_a_question() {
 }
 
 #[test]
+fn a_force_flag_is_ignored_at_the_first_start_after_a_restore_of_several_members() {
+    let mut restored = data();
+    restored.members.values_mut().for_each(|member| member.client_urls.clear());
+    let scene = Scene { running: Vec::new(), ..Scene::new(Contents::Sound(restored)).forced() };
+    assert_eq!(scene.outcome(), Some((Action::Run(Permit::Restart), 0)));
+}
+
+#[test]
 fn the_force_flag_waits_while_voters_that_reject_requests_could_be_part_of_a_quorum() {
     let rejecting = |number| (number, 0, Answer::Rejected("alert".to_owned()));
     let scene = |contents, starting| Scene { running: Vec::new(), starting, ..Scene::new(contents).forced() };
