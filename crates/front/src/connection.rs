@@ -41,7 +41,7 @@ use crate::transport::{
     MessageReader, Payload, Port, PortContent, Responder, Status, StreamWindows, WideningBody, deadline_reached,
     gather,
 };
-use crate::turning_away::{self, is_diagnosis};
+use crate::turning_away::{self, is_served_at_start};
 
 /// Requests accepted from one connection before other tasks of the thread run.
 const ACCEPTS_PER_TURN_MAX: usize = 512;
@@ -308,7 +308,7 @@ fn begin_call(
             return respond.fail(&Status::new(Code::InvalidArgument, "the call has no request"));
         }
     }
-    if info.serves == PortContent::Diagnosis && !is_diagnosis(method) {
+    if info.serves == PortContent::Diagnosis && !is_served_at_start(method) {
         return respond.fail(&Status::new(Code::Unavailable, "this connection serves only the diagnosis"));
     }
     if headers.client_api_version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {

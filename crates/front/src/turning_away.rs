@@ -85,12 +85,18 @@ pub fn refusal_during_outage(outages: &Outages, call: &Call) -> Option<Status> {
 /// Whether an operator needs this method to see the member's state, to save its data or to replace it.
 fn is_served_during(outage: Outage, method: GrpcMethod) -> bool {
     let is_needed = match outage {
-        Outage::Starting => return is_diagnosis(method),
+        Outage::Starting => return is_served_at_start(method),
         Outage::DamagedDatabase => matches!(method, M::Authenticate | M::MemberList | M::MoveLeader),
         Outage::LostFiles => matches!(method, M::Authenticate | M::Snapshot),
         Outage::ReplacedCluster | Outage::Removed => method == M::Snapshot,
     };
     is_needed || method == M::HealthWatch || tells_state(method)
+}
+
+/// Whether a member serves this method before it is ready. Without a quorum it never gets ready, and its data may be
+/// the last copy.
+pub fn is_served_at_start(method: GrpcMethod) -> bool {
+    is_diagnosis(method) || method == M::Snapshot
 }
 
 /// Whether `kvorumctl why` uses this method. These methods work before the member is ready, and accept a password

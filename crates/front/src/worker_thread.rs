@@ -21,6 +21,7 @@ use crate::limits::{DIAGNOSIS_CONNECTION_TIME_MAX, READER_THREADS_PER_WORKER, ST
 use crate::resources::Resources;
 use crate::transport::{ConnectionConfig, PortContent};
 use crate::{connection, worker};
+use kvorum_telemetry::progress::TaskKind;
 
 /// Configuration of the connection threads.
 #[derive(Clone)]
@@ -106,7 +107,7 @@ async fn run(
                         ClosingReason::Stalled => warn_of_stall(client, held_bytes),
                         ClosingReason::Evicted => warn_of_eviction(client, held_bytes),
                     },
-                    () = async { tokio::time::sleep(DIAGNOSIS_CONNECTION_TIME_MAX).await }, if is_brief => {}
+                    () = end_of_diagnosis(&core), if is_brief => {}
                     () = connection::serve(dispatcher, config, Rc::clone(&account), stream, port) => {}
                 }
                 account.record_end();
@@ -139,4 +140,15 @@ fn warn_of_eviction(client: Option<SocketAddr>, held_bytes: usize) {
              use fewer clients"
         );
     });
+}
+
+/// Completes when a connection that serves only the diagnosis has had its time. It may be saving the member's data.
+async fn end_of_diagnosis(core: &Core) {
+    let is_snapshot = |task: &kvorum_api::kvorumpb::Progress| task.kind() == TaskKind::SendingSnapshot;
+    loop {
+        tokio::time::sleep(DIAGNOSIS_CONNECTION_TIME_MAX).await;
+        if !core.records.tasks.report().iter().any(is_snapshot) {
+            return;
+        }
+    }
 }

@@ -131,10 +131,14 @@ fn save(parsed: &Parsed) -> Result<(), Failure> {
 /// A client for one member. A login needs a quorum, so Kvorum also takes the password in place of a token.
 async fn client_without_quorum(settings: &Settings, endpoint: &str) -> Result<Client, Failure> {
     let failure = match client_at(settings, endpoint).await {
-        Err(failure) if is_login_unanswered(&failure) => failure,
+        Err(failure) if is_login_unanswered(&failure) => Some(failure),
+        Ok(_) if !settings.logs_in() => None,
         outcome => return outcome,
     };
-    let client = Client::lazy(settings.config_without_login(endpoint)?)?;
+    // With this mark, a member also answers that has restarted, and waits for a quorum.
+    let client = Client::lazy(settings.config_without_login(endpoint)?.for_diagnosis())?;
+    let Some(failure) = failure else { return Ok(client) };
+
     // etcd would write that token to its log. It has no reports, and rejects this call before it reads the token.
     match client.diagnostics().report().await {
         Ok(_) => Ok(client),

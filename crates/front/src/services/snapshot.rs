@@ -12,6 +12,7 @@ use kvorum_member::core::Core;
 use kvorum_member::core::outages::Outage;
 use kvorum_member::limits::SNAPSHOT_BLOB_BYTES;
 use kvorum_member::storage::database_copies::{CopyEvent, Databases};
+use kvorum_store::Member;
 use kvorum_telemetry::progress::TaskKind;
 
 use crate::thread::{Replies, ServerStream, StreamAborted};
@@ -77,6 +78,11 @@ async fn send(
     stream: &mut ServerStream<'_>,
 ) -> Result<(), StreamAborted> {
     let began = Instant::now();
+    // A new member may have keys, but not yet the entry that enabled authentication.
+    let has_served = core.reader.members().members.get(&core.config.member_id).is_some_and(Member::has_started);
+    if !has_served && core.lifecycle.outages.has(Outage::Starting) {
+        return Err(Status::new(Code::FailedPrecondition, "this member has never served; use another member").into());
+    }
     if !options.own_copy {
         stream.unless_aborted(catch_up(core)).await??;
     }

@@ -125,6 +125,31 @@ fn without_a_quorum_etcds_clients_get_no_snapshot_and_a_password_gets_the_own_co
 }
 
 #[test]
+#[ignore = "long"]
+fn a_member_that_has_restarted_without_a_quorum_gives_its_own_copy() {
+    run(async {
+        for has_users in [false, true] {
+            let mut site = Site::start(&Program::new("m", &tools::kvorum()), 2, &["--bcrypt-cost=4"]).await;
+            let revision = site.cluster.client(0).put("key", "value").await;
+            site.endpoints = site.cluster.members[0].url().to_owned();
+            if has_users {
+                site.enable_authentication();
+            }
+            site.cluster.members[1].kill();
+            site.cluster.members[0].stop();
+            site.cluster.members[0].launch().expect("it starts");
+
+            site.run("snapshot save file --dial-timeout=2s --own-copy").check(0, &[]);
+            assert_eq!(revision_of(&site, "file"), revision);
+            if has_users {
+                site.user = "root:wrong";
+                site.run("snapshot save other --dial-timeout=2s --own-copy").check(5, &["authentication failed"]);
+            }
+        }
+    });
+}
+
+#[test]
 fn a_learner_gives_a_current_snapshot_and_serves_only_after_its_promotion() {
     run(async {
         let program = Program::new("m", &tools::kvorum());
