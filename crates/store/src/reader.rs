@@ -103,7 +103,8 @@ impl Reader {
     /// Whether a restore with `--bump-revision` has raised the revision, and nothing was written since.
     pub fn is_revision_raised(&self) -> bool {
         let revision = self.revision();
-        self.compact_revision() == revision && self.shared.index.read().empty_records.contains(&revision)
+        let is_jump = self.gaps().last_end() == Some(revision);
+        !is_jump && self.compact_revision() == revision && self.shared.index.read().empty_records.contains(&revision)
     }
 
     /// The revisions that were skipped when a new history began.

@@ -72,8 +72,7 @@ fn recover(parsed: &Parsed) -> Result<String, Failure> {
     let describe_copy = |time| format!("A copy of its former files is in {}.\n", aside::folder(data, time).display());
     Ok(format!(
         "\nThe cluster continues from this member.\n{}\
-         1. Start the other members, if they do not run. Without --auto-repair, empty their data directories first.\n\
-         2. Restart all clients that watch or cache keys, because new writes reuse the revisions of lost ones.\n",
+         Start the other members, if they do not run. Without --auto-repair, empty their data directories first.\n",
         copy_unix_seconds.map(describe_copy).unwrap_or_default()
     ))
 }

@@ -72,9 +72,10 @@ pub const REFUSALS: &[RefusalRule] = &[
         errors: &[E::Compacted.text(), COMPACTED_WATCH],
         kind: Kind::Abnormal { calls_min: 10 },
         what: "Clients ask for compacted revisions",
-        advice: "Whatever compacts must keep more history: let a job that calls Compact choose an older revision, or \
-            stop it; for automatic compaction, raise --auto-compaction-retention. A client that gets this error must \
-            read its keys again, and continue from the revision of that reply.",
+        advice: "A client that gets this error must read its keys again, and continue from the revision of that reply. \
+            After a restore or a recovery, that is all. Otherwise whatever compacts must keep more history: let a job \
+            that calls Compact choose an older revision, or stop it; for automatic compaction, raise \
+            --auto-compaction-retention.",
     },
     RefusalRule {
         errors: &[E::RequestTooLarge.text(), MESSAGE_TOO_LARGE],
