@@ -33,7 +33,7 @@ async function keepsThePast(page) {
 async function leadsOutOfTheOutage(page) {
   const first = page.locator(".findings > .bad:first-child[data-cause=lost-majority]");
   await first.getByText("infra-2 and infra-3 is empty").waitFor();
-  assert.equal(await first.locator("ol > li").count(), 3);
+  assert.equal(await first.locator("ol > li").count(), 2);
   assert.match(await page.locator(".verdict").textContent(), /1 of 3 members answer, and there is no leader/);
   assert.equal(await page.getByRole("cell", { name: "its data directory is empty" }).count(), 2);
   assert.equal(await page.locator(".reach .arrow.bad").count(), 2);

@@ -231,6 +231,8 @@ pub struct Data {
     pub last: Position,
     /// The database is etcd's, and a start would convert it.
     pub needs_conversion: bool,
+    /// The data are as a restore has written them: no leader has added an entry.
+    pub is_just_restored: bool,
 }
 
 impl Data {
@@ -247,12 +249,6 @@ impl Data {
 
     pub fn other_voters(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| member.id != self.member_id && !member.is_learner)
-    }
-
-    /// Whether no member has served since the cluster was founded or restored. A restore erases the client URLs and the
-    /// removed members.
-    pub fn awaits_first_service(&self) -> bool {
-        !self.members.values().any(Member::has_started) && self.removed.is_empty()
     }
 
     pub fn is_only_voter(&self) -> bool {

@@ -33,6 +33,7 @@ pub fn evidence_of(core: &Core, flags: Flags) -> Evidence {
         removed: membership.removed.clone(),
         last: core.raft().consensus().last_position(),
         needs_conversion: false,
+        is_just_restored: false,
     };
     let first_election = core.raft().consensus().first_election();
     let last_write = core.raft().consensus().last_write();

@@ -61,13 +61,13 @@ impl Start {
             Some(data) if data.is_only_voter() => return self.force(now),
             // A restore has dropped the record of an earlier use of the flag, and the others may only start later.
             Some(data)
-                if data.awaits_first_service() && data.own().is_some_and(|own| self.settings.flags.has_url_of(own)) =>
+                if data.is_just_restored && data.own().is_some_and(|own| self.settings.flags.has_url_of(own)) =>
             {
                 tracing::warn!(
                     for_why = false,
                     hint = "remove the flag from the settings. To continue alone, restore again with only this \
                             member in --initial-cluster",
-                    "--force-new-cluster is ignored, because this cluster has not served since it was restored or founded"
+                    "--force-new-cluster is ignored, because this cluster has not served since it was restored"
                 );
                 self.may_force = false;
                 return self.decide(now);

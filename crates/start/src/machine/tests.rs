@@ -84,8 +84,7 @@ fn a_force_flag_that_the_last_run_had_is_ignored_without_a_question() {
 
 #[test]
 fn a_force_flag_is_ignored_at_the_first_start_after_a_restore_of_several_members() {
-    let mut restored = data();
-    restored.members.values_mut().for_each(|member| member.client_urls.clear());
+    let restored = Data { is_just_restored: true, ..data() };
     let scene = Scene { running: Vec::new(), ..Scene::new(Contents::Sound(restored)).forced() };
     assert_eq!(scene.outcome(), Some((Action::Run(Permit::Restart), 0)));
 }

@@ -140,13 +140,13 @@ async fn a_damaged_value_that_a_leader_of_etcd_sends_is_never_served() {
 
     let damaged = &mut cluster.members[0];
     damaged.stop();
-    damage::flip_bit(&data_dir(damaged).join("member/snap"), VALUE.as_bytes());
+    damage::flip_bit(&data_dir(damaged), VALUE.as_bytes());
     damaged.restart().expect("it starts");
     let leader = cluster.leader().await;
     let transfer = pb::MoveLeaderRequest { target_id: cluster.members[0].id };
     cluster.client(leader).maintenance().move_leader(transfer).await.expect("the damaged member leads");
 
-    let learner = cluster.add(&Program::under_test(), true, 0).await;
+    let learner = cluster.add_member(&Program::under_test(), true, 0).await;
     cluster.members[learner].launch().expect("it starts");
     assert_serves_nothing_until_logged(&cluster.members[learner], OUTVOTED).await;
 }

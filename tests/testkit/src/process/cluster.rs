@@ -171,6 +171,13 @@ impl Cluster {
     /// # Panics
     /// If the cluster refuses the member, or the member does not start.
     pub async fn join(&mut self, program: &Program, is_learner: bool, through: usize) -> usize {
+        let index = self.add_member(program, is_learner, through).await;
+        self.on_thread(index, Member::restart).await.expect("a joining member starts");
+        index
+    }
+
+    /// Like [`Self::join`], but does not start the new member.
+    pub async fn add_member(&mut self, program: &Program, is_learner: bool, through: usize) -> usize {
         // etcd answers a membership change that is lost with its leader only when the client's deadline is reached.
         self.leader().await;
         let mut joiner = self.prepare(program);
@@ -181,10 +188,8 @@ impl Cluster {
         let added = added.await.into_inner();
         joiner.id = added.member.expect("the response contains the member").id;
         prepare_to_join(&mut joiner, &added.members);
-        let index = self.size();
         self.members.push(joiner);
-        self.on_thread(index, Member::restart).await.expect("a joining member starts");
-        index
+        self.size() - 1
     }
 
     /// Does blocking work with a member, such as a start or a stop, while the other tasks of this thread keep running.
