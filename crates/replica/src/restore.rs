@@ -113,7 +113,7 @@ impl OwedJump {
     /// serves.
     pub fn at_start(revisions: Option<Revisions>, store: &Reader, since_epoch: Duration) -> Option<Self> {
         let known_revision = match revisions {
-            _ if has_served(&store.members()) => return None,
+            _ if store.members().has_served() => return None,
             Some(Revisions::Jump { known }) => known,
             None if store.revision() > 1 && !store.is_revision_raised() => 0,
             Some(Revisions::Exact) | None => return None,
@@ -125,12 +125,6 @@ impl OwedJump {
         let unix_microseconds = microseconds(self.started_since_epoch + (now - MemberTime::START));
         RevisionJumpRequest { unix_microseconds, known_revision: self.known_revision, doubtful_revisions: 0 }
     }
-}
-
-/// Whether a member may have served clients since the cluster was founded or restored. A restore erases the client URLs
-/// and the removed members.
-pub fn has_served(membership: &Membership) -> bool {
-    membership.members.values().any(Member::has_started) || !membership.removed.is_empty()
 }
 
 /// Keeps the term from falling across a restore that raises the revision, whichever tool made it. Call it at a start.

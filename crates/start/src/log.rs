@@ -139,7 +139,7 @@ pub fn align(
         removed: restored.membership.removed.clone(),
         last: log.last_position(),
         needs_conversion: false,
-        is_just_restored: log.last_index() == applied && !kvorum_replica::restore::has_served(&restored.membership),
+        is_just_restored: log.last_index() == applied && !restored.membership.has_served(),
     };
     Ok(JudgedLog { log, before_received, newest_snapshot: newest_snapshot.index, data, membership, setback, pair })
 }

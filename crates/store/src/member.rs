@@ -84,6 +84,12 @@ pub struct Membership {
 }
 
 impl Membership {
+    /// Whether a member may have served clients since the cluster was founded or restored. A restore erases the client
+    /// URLs and the removed members.
+    pub fn has_served(&self) -> bool {
+        self.members.values().any(Member::has_started) || !self.removed.is_empty()
+    }
+
     /// Names a member for a log line or an error, as [`Member`]'s `Display` does. An unknown member is named by its id.
     pub fn describe(&self, member_id: MemberId) -> String {
         self.members.get(&member_id).map_or_else(|| format!("{member_id:x}"), Member::to_string)

@@ -147,7 +147,7 @@ impl Member for ArchivedMember {
         let core =
             self.core.upgrade().filter(|core| !replay_check::is_unconfirmed(core) && !self_check::is_pending(core))?;
         // A restored cluster begins its timeline after its revision jump, because a timeline has no gaps.
-        let has_served = kvorum_replica::restore::has_served(&self.reader.members());
+        let has_served = self.reader.members().has_served();
         (has_served && core.leader() == Some(core.config.member_id)).then(|| core.term())
     }
 
