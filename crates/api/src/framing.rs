@@ -106,7 +106,10 @@ impl Unframer {
         }
         if self.piece.is_empty() {
             self.gathered.advance(HEAD_BYTES);
-            return Some(self.gathered.split_to(length).freeze());
+            // An empty rest would keep the message's memory for as long as the stream lasts.
+            let is_last = self.gathered.len() == length;
+            let message = if is_last { std::mem::take(&mut self.gathered) } else { self.gathered.split_to(length) };
+            return Some(message.freeze());
         }
         self.piece.advance(HEAD_BYTES);
         Some(self.piece.split_to(length))
