@@ -264,7 +264,9 @@ impl HttpConnection {
         let head = CallHead { path: PROBE_PATH, token, require_leader: false, deadline, endpoint, may_move: false };
         let response = async {
             let request = request(&head, &self.endpoint).ok()?;
-            let (response, _) = self.sender.clone().ready().await.ok()?.send_request(request, true).ok()?;
+            let (response, mut stream) = self.sender.clone().ready().await.ok()?.send_request(request, false).ok()?;
+            // As with a write, the member answers only once the body has reached it too.
+            stream.send_data(Frame::empty(), true).ok()?;
             response.await.ok()
         };
         response.await.is_some_and(|response| response.headers().contains_key(FINAL_HEADER))

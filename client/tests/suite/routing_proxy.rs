@@ -25,7 +25,7 @@ enum Unknown {
 
 type Paths = Arc<Mutex<Vec<String>>>;
 
-/// Serves one connection. Returns the proxy's URL, and the paths of the calls that have come with a request.
+/// Serves one connection. Returns the proxy's URL, and the paths of its calls.
 async fn start_proxy(member: SocketAddr, unknown: Unknown) -> (String, Paths) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (url, paths) = (format!("http://{}", listener.local_addr().unwrap()), Paths::default());
@@ -38,7 +38,7 @@ async fn start_proxy(member: SocketAddr, unknown: Unknown) -> (String, Paths) {
         let mut ignored = Vec::new();
         while let Some(Ok((request, mut respond))) = outside.accept().await {
             let path = request.uri().path().to_owned();
-            seen.lock().unwrap().extend((!request.body().is_end_stream()).then(|| path.clone()));
+            seen.lock().unwrap().push(path.clone());
             match if path.starts_with("/etcdserverpb.") { Unknown::Pass } else { unknown } {
                 Unknown::Pass => drop(tokio::spawn(pass(inside.clone(), request, respond))),
                 Unknown::Answer(status) => {
@@ -91,7 +91,8 @@ async fn writes_succeed_whatever_the_proxy_does_with_our_service_and_have_ticket
         assert_eq!(client.get(key.as_str()).await.unwrap().kvs[0].version, 3);
         let service = if unknown == Unknown::Pass { "kvorumpb.ExactlyOnce" } else { "etcdserverpb.KV" };
         let puts = Vec::from_iter(paths.lock().unwrap().iter().filter(|path| path.ends_with("/Put")).cloned());
-        assert_eq!(puts, vec![format!("/{service}/Put"); 3], "{unknown:?}");
+        let (probe, put) = (kvorum_api::tickets::PROBE_PATH, &*format!("/{service}/Put"));
+        assert_eq!(puts, [probe, put, put, put], "{unknown:?}");
     }
 
     let page = kvorum_testkit::http::get(member.url(), "/metrics").1;

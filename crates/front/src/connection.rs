@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::{Connection, SendResponse};
 use http::{HeaderValue, Request};
@@ -303,10 +304,6 @@ fn begin_call(
     };
     if ticketed.is_some() {
         respond.mark_errors(false);
-        // A client probes its route. That is no failed write, so the metrics do not count it.
-        if body.is_end_stream() {
-            return respond.fail(&Status::new(Code::InvalidArgument, "the call has no request"));
-        }
     }
     if info.serves == PortContent::Diagnosis && !is_served_at_start(method) {
         return respond.fail(&Status::new(Code::Unavailable, "this connection serves only the diagnosis"));
@@ -351,7 +348,7 @@ fn begin_call(
     if headers.wants_floor.is_some() {
         give_floor(&dispatcher.context.core, &mut respond);
     }
-    let mut call = Call {
+    let call = Call {
         method,
         deadline,
         credentials,
@@ -369,8 +366,7 @@ fn begin_call(
     }
     match messages.poll_message(context) {
         Poll::Ready(message) => {
-            let message = if ticketed.is_some() { take_ticket(&mut call, message) } else { message };
-            dispatcher.begin_unary(call, message, respond);
+            begin_unary(dispatcher, call, ticketed.is_some(), message, respond);
             if !messages.is_at_end() {
                 tokio::task::spawn_local(await_request_end(messages));
             }
@@ -388,12 +384,29 @@ fn begin_call(
                 // As in etcd, the time until a request has arrived does not count: any client could otherwise fill the
                 // list of the slowest requests.
                 respond.add_to_record(|record| record.began = Instant::now());
-                let message = if ticketed.is_some() { take_ticket(&mut call, message) } else { message };
-                dispatcher.begin_unary(call, message, respond);
+                begin_unary(&dispatcher, call, ticketed.is_some(), message, respond);
                 await_request_end(messages).await;
             });
         }
     }
+}
+
+/// Starts a unary call whose request has arrived. `message` is `None` if the call has no request.
+#[inline]
+fn begin_unary(
+    dispatcher: &Rc<Dispatcher>,
+    mut call: Call,
+    has_ticket: bool,
+    message: Option<Result<Bytes, Status>>,
+    respond: Responder,
+) {
+    let message = match (has_ticket, message) {
+        // A client probes its route for tickets. The metrics must not show that as a failed write.
+        (true, None) => return respond.fail(&Status::new(Code::InvalidArgument, "the call has no request")),
+        (true, message) => take_ticket(&mut call, message),
+        (false, message) => message,
+    };
+    dispatcher.begin_unary(call, message, respond);
 }
 
 /// Keeps the HTTP/2 stream of a unary call open until its request has ended. Some clients (hyper) end the request with
