@@ -258,15 +258,15 @@ impl HttpConnection {
         &self.shared.tickets
     }
 
-    /// Whether a member answers a call for tickets that has no request. The call does not count as one of the program.
+    /// Whether a member answers a call for tickets whose request is empty. The call does not count as one of the
+    /// program.
     pub async fn probe_ticket_route(&self) -> bool {
         let (token, deadline, endpoint) = Default::default();
         let head = CallHead { path: PROBE_PATH, token, require_leader: false, deadline, endpoint, may_move: false };
         let response = async {
             let request = request(&head, &self.endpoint).ok()?;
             let (response, mut stream) = self.sender.clone().ready().await.ok()?.send_request(request, false).ok()?;
-            // As with a write, the member answers only once the body has reached it too.
-            stream.send_data(Frame::empty(), true).ok()?;
+            stream.send_data(Frame::new(Bytes::new()), true).ok()?;
             response.await.ok()
         };
         response.await.is_some_and(|response| response.headers().contains_key(FINAL_HEADER))

@@ -3,7 +3,7 @@
 //!
 //! A proxy that routes by path may pass floors on, but answer the methods for tickets itself, with a status such as
 //! 503. That status can also hide an execution, so the write could neither succeed nor go on without its ticket. So
-//! after its first floor, a connection *probes* the route with a call that has no request, and uses no ticket before.
+//! after its first floor, a connection *probes* the route with an empty request, and uses no ticket before.
 
 use std::convert::Infallible;
 use std::time::Duration;

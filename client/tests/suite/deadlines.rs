@@ -136,6 +136,7 @@ fn connection_calls<'a>(client: &'a Client, config: &'a Config, url: &'a str) ->
         "connection::open" => Connection::open(config.clone()),
         "connection::ready" => connection.ready(),
         "forward::forward" => connection.forward("/etcdserverpb.Maintenance/Status", Bytes::new()),
+        "forward::forward_read" => connection.forward_read("/etcdserverpb.KV/Txn", Bytes::new()),
         "forward::forward_stream" => connection.forward_stream("/etcdserverpb.Watch/Watch"),
         "connect::open_socket" => async { Ok::<_, Error>(open_socket(url, false).await.expect("the port is open")) },
         "connection::log_in" => async {
@@ -358,7 +359,7 @@ const SHORTCUTS: [&str; 6] = [
 const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
 
 /// Files, and single futures, that users of the library cannot reach although they say `pub`.
-const INTERNAL: [&str; 25] = [
+const INTERNAL: [&str; 26] = [
     "budget.rs",
     "cache/source.rs",
     "cache/task.rs",
@@ -383,6 +384,7 @@ const INTERNAL: [&str; 25] = [
     "transport/connect/http_proxy.rs",
     "transport/http2.rs",
     "transport/io.rs",
+    "transport/tickets.rs",
     "watcher/versions.rs",
 ];
 

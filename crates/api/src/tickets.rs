@@ -22,7 +22,7 @@ const PATHS: [(GrpcMethod, &str); 5] = [
     (GrpcMethod::LeaseRevoke, "/kvorumpb.ExactlyOnce/LeaseRevoke"),
 ];
 
-/// A client calls this path without a request, to learn whether calls with tickets reach a member. Only a member
+/// A client calls this path with an empty request, to learn whether calls with tickets reach a member. Only a member
 /// answers with [`FINAL_HEADER`].
 pub const PROBE_PATH: &str = PATHS[0].1;
 

@@ -402,7 +402,7 @@ fn begin_unary(
 ) {
     let message = match (has_ticket, message) {
         // A client probes its route for tickets. The metrics must not show that as a failed write.
-        (true, None) => return respond.fail(&Status::new(Code::InvalidArgument, "the call has no request")),
+        (true, Some(Ok(probe))) if probe.is_empty() => return respond.fail(&EtcdError::NotCapable.into()),
         (true, message) => take_ticket(&mut call, message),
         (false, message) => message,
     };

@@ -192,8 +192,8 @@ pub mod incident {
         /// States that last for a time.
         NoLeader = 5,
         DiskStall = 6,
-        /// The process did not run. One that `is_ongoing` is the sum of the last minute: it has the number of pauses,
-        /// ends with the last one, and lasts as long as all together.
+        /// The process did not run. One that `is_ongoing` is the sum of the last minute: it has the number of pauses, ends with
+        /// the last one, and lasts as long as all together.
         Pause = 7,
         Alarm = 8,
         /// A reserve was used up.
@@ -334,8 +334,7 @@ pub struct MemberActivity {
     /// Oldest first. A member that started later has fewer.
     #[prost(message, repeated, tag = "17")]
     pub intervals: ::prost::alloc::vec::Vec<Interval>,
-    /// Who and what used this member most in the period, by time. The numbers are estimates if there were many
-    /// requests.
+    /// Who and what used this member most in the period, by time. The numbers are estimates if there were many requests.
     #[prost(message, repeated, tag = "18")]
     pub prefixes: ::prost::alloc::vec::Vec<Usage>,
     #[prost(message, repeated, tag = "19")]
@@ -734,8 +733,8 @@ pub struct Vitals {
     pub ended_milliseconds: i64,
     #[prost(uint32, tag = "2")]
     pub milliseconds: u32,
-    /// The time within which 99 % of the unary calls ended, other than those of this service; 0 if there were none. It
-    /// is up to an eighth too high, and estimated from samples if there were many calls.
+    /// The time within which 99 % of the unary calls ended, other than those of this service; 0 if there were none. It is
+    /// up to an eighth too high, and estimated from samples if there were many calls.
     #[prost(uint64, tag = "3")]
     pub p99_microseconds: u64,
     #[prost(uint64, tag = "4")]
@@ -806,8 +805,7 @@ pub struct MemberReport {
     /// What other members said when they last failed.
     #[prost(message, repeated, tag = "21")]
     pub last_errors: ::prost::alloc::vec::Vec<LastError>,
-    /// This process was started with --force-new-cluster; and how many removed members have called it in its first
-    /// hour.
+    /// This process was started with --force-new-cluster; and how many removed members have called it in its first hour.
     #[prost(bool, tag = "22")]
     pub is_forced: bool,
     #[prost(uint32, tag = "23")]
@@ -875,8 +873,8 @@ pub struct MemberReport {
     /// Members whose connections to this one keep replacing each other, as those of two processes with one id do.
     #[prost(message, repeated, tag = "57")]
     pub duplicates: ::prost::alloc::vec::Vec<DuplicateMember>,
-    /// More flags, in the form of `settings`. Earlier releases would report a flag in `settings` that another member
-    /// lacks as a difference, so these flags have their own list.
+    /// More flags, in the form of `settings`. Earlier releases would report a flag in `settings` that another member lacks
+    /// as a difference, so these flags have their own list.
     #[prost(string, repeated, tag = "58")]
     pub further_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The last entry of its log, which may not be committed.
@@ -917,8 +915,7 @@ pub struct MemberReport {
     /// Missing if it knows of no repair of its own.
     #[prost(message, optional, tag = "72")]
     pub last_repair: ::core::option::Option<Repair>,
-    /// The learners that a repair has added in the place of voters. They start and ask for their promotion by
-    /// themselves.
+    /// The learners that a repair has added in the place of voters. They start and ask for their promotion by themselves.
     #[prost(uint64, repeated, tag = "73")]
     pub repairing_members: ::prost::alloc::vec::Vec<u64>,
     /// For each of `contacts`: the time since a connection last ended, or 0 if none has. Empty before release 0.4.
@@ -1618,8 +1615,8 @@ pub mod diagnostics_client {
                 .insert(GrpcMethod::new("kvorumpb.Diagnostics", "Diagnose"));
             self.inner.unary(req, path, codec).await
         }
-        /// Like Diagnose, and also: who reaches and follows whom, and what was checked. It takes reports of members
-        /// that the one which is asked may not reach.
+        /// Like Diagnose, and also: who reaches and follows whom, and what was checked. It takes reports of members that the one
+        /// which is asked may not reach.
         pub async fn examine(
             &mut self,
             request: impl tonic::IntoRequest<super::ExamineRequest>,
@@ -1707,8 +1704,8 @@ pub mod diagnostics_server {
             tonic::Response<super::DiagnoseResponse>,
             tonic::Status,
         >;
-        /// Like Diagnose, and also: who reaches and follows whom, and what was checked. It takes reports of members
-        /// that the one which is asked may not reach.
+        /// Like Diagnose, and also: who reaches and follows whom, and what was checked. It takes reports of members that the one
+        /// which is asked may not reach.
         async fn examine(
             &self,
             request: tonic::Request<super::ExamineRequest>,
@@ -2085,8 +2082,8 @@ pub struct ListFolderResponse {
     pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub entries: ::prost::alloc::vec::Vec<FolderEntry>,
-    /// Where the list continues; empty at its end. A list may be continued although it has fewer entries than the
-    /// limit, after many deleted keys.
+    /// Where the list continues; empty at its end. A list may be continued although it has fewer entries than the limit,
+    /// after many deleted keys.
     #[prost(bytes = "bytes", tag = "3")]
     pub next: ::prost::bytes::Bytes,
 }
@@ -2265,8 +2262,8 @@ pub mod keys_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// The keys and folders directly below a prefix, in order. The content of folders is skipped and not counted,
-        /// so a folder with millions of keys costs as much as one with a single key.
+        /// The keys and folders directly below a prefix, in order. The content of folders is skipped and not counted, so a
+        /// folder with millions of keys costs as much as one with a single key.
         pub async fn list_folder(
             &mut self,
             request: impl tonic::IntoRequest<super::ListFolderRequest>,
@@ -2378,8 +2375,8 @@ pub mod keys_server {
     /// Generated trait containing gRPC methods that should be implemented for use with KeysServer.
     #[async_trait]
     pub trait Keys: std::marker::Send + std::marker::Sync + 'static {
-        /// The keys and folders directly below a prefix, in order. The content of folders is skipped and not counted,
-        /// so a folder with millions of keys costs as much as one with a single key.
+        /// The keys and folders directly below a prefix, in order. The content of folders is skipped and not counted, so a
+        /// folder with millions of keys costs as much as one with a single key.
         async fn list_folder(
             &self,
             request: tonic::Request<super::ListFolderRequest>,
