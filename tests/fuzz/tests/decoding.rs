@@ -68,14 +68,15 @@ fn kinds() -> Vec<Kind> {
         reencode: reencode::<pb::TxnRequest>,
     });
     // Entries: everything that etcd's members write into the log.
+    let (own, fields_of_etcd) = pb::InternalRaftRequest::FIELDS.split_last().expect("an entry has fields");
+    assert_eq!(own.name, "revision_jump");
     for _ in 0..8 {
         kinds.push(Kind {
             name: "etcdserverpb.InternalRaftRequest",
-            fields: pb::InternalRaftRequest::FIELDS,
+            fields: fields_of_etcd,
             read: |message| match decode_request(&message) {
                 Err(DecodeError::NestedTooDeeply) => unreachable!("random messages are not nested so deeply"),
-                // etcd skips our own field.
-                read => encoded(read.map(|request| pb::InternalRaftRequest { revision_jump: None, ..request })),
+                read => encoded(read),
             },
             reencode: reencode::<pb::InternalRaftRequest>,
         });
