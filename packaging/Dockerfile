@@ -5,7 +5,7 @@
 #     --build-arg SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) .
 #
 # `--build-arg USER=0:0` makes the variant that runs as root, and `USER=1001:0` has Bitnami's user, see docs/packages.md.
-ARG BUILDER=docker.io/library/rust:1.95-bookworm
+ARG BUILDER=docker.io/library/rust:1.100-bookworm
 FROM ${BUILDER} AS build
 ARG KVORUM_GIT_SHA
 ARG SOURCE_DATE_EPOCH

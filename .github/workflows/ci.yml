@@ -60,10 +60,8 @@ jobs:
             /usr/local/cargo/registry
             ~/.cache/go-build
             ~/go/pkg/mod
-            target/debug/.fingerprint
             target/debug/build
-            target/debug/deps/lib*
-            !target/debug/deps/libkvorum*
+            !target/debug/build/kvorum*
             target/etcd-client
             target/platforms
             target/releases

@@ -113,7 +113,7 @@
 //! | `serde` | off | service discovery in the module `naming`, and typed values in caches |
 //! | `opentelemetry` | off | calls continue the trace of the active OpenTelemetry context, see the module `trace_context` |
 //!
-//! The oldest supported Rust is 1.88; only a new minor version (0.2, 0.3, …) raises it.
+//! The oldest supported Rust is 1.100; only a new minor version (0.2, 0.3, …) raises it.
 //! There is no `unsafe` code.
 //!
 //! Every call has a `tracing` span `call` at level debug, with its gRPC path. Spans never contain keys, values,

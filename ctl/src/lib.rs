@@ -23,7 +23,6 @@ const ETCD_VERSION: &str = "3.7.5";
 const API_VERSION: &str = "3.7";
 
 /// The main function of both tools.
-#[must_use]
 pub fn main_of(program: &'static command::Program) -> ExitCode {
     kvorum_net::dns::look_up_without_libraries();
     let arguments = std::env::args_os().skip(1).map(|argument| argument.into_vec().into());

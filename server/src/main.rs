@@ -166,7 +166,7 @@ fn find_invalid_text() -> Option<String> {
 fn check(arguments: &[String], environment: &[(String, String)]) -> ExitCode {
     let report = kvorum_server::start::check::run(arguments, environment);
     // The exit code tells the result even if nobody reads the text.
-    print(&report.to_string());
+    let _ = print(&report.to_string());
     ExitCode::from(report.exit_code())
 }
 

@@ -142,7 +142,7 @@ async fn replace_lost(
 ) {
     let client = session.client().clone();
     let mut backoff = client.connection().backoff();
-    for number in 1.. {
+    for number in 1..=u64::MAX {
         let end = session.lost().await;
         let lease = session.lease();
         // After a refused renewal, keep growing the pauses: the next session's renewal would probably be refused too.

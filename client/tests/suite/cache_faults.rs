@@ -269,8 +269,8 @@ async fn members_are_killed(binary: &Path) {
     let cache = Cache::of(&client, PREFIX).await.unwrap();
     // A write that is forwarded to a dead leader waits for its deadline.
     let impatient = client.with_timeout(Duration::from_secs(1));
-    for victim in 0..3 {
-        cluster.members[victim].kill();
+    for victim in &mut cluster.members {
+        victim.kill();
         for key in ["app/a", "other", "app/b", "other"] {
             let written = retry_transient(|| impatient.put(key, "").into_future()).await.revision();
             let views = [cache.view().unwrap(), cache.consistent_view().await.unwrap()];
@@ -280,6 +280,6 @@ async fn members_are_killed(binary: &Path) {
                 assert_eq!(view.iter().collect::<Vec<_>>(), expected.kvs);
             }
         }
-        cluster.members[victim].restart().unwrap();
+        victim.restart().unwrap();
     }
 }

@@ -95,7 +95,7 @@ impl Objects for Bucket {
             let ListRequest { folder, after, token, count_max } = request;
             let prefix = Some(self.path(folder)?).filter(|path| !path.is_root()).map(|path| format!("{path}/"));
             let options = PaginatedListOptions {
-                offset: Some(self.path(after)?.to_string()).filter(|_| !after.is_empty() && token.is_none()),
+                offset: (!after.is_empty() && token.is_none()).then_some(self.path(after)?.to_string()),
                 page_token: token.map(str::to_owned),
                 max_keys: Some(count_max),
                 ..PaginatedListOptions::default()

@@ -330,7 +330,7 @@ impl<'a> Reader<'a> {
 
     /// The error for half a surrogate pair. It quotes what stands in the place of the other half.
     fn lone_surrogate(&self, string_start: usize) -> JsonError {
-        match self.json[self.at..].chunks_exact(UNICODE_ESCAPE_BYTES).nth(1) {
+        match self.json[self.at..].as_chunks::<UNICODE_ESCAPE_BYTES>().0.get(1) {
             Some(found) => JsonError::InvalidEscape(self.position(string_start), found.to_vec()),
             None => JsonError::IncompleteEscape,
         }

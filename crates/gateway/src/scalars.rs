@@ -68,7 +68,10 @@ pub fn unescape(json: &[u8]) -> Option<(char, usize)> {
     }
 
     let code_unit = |escape: &[u8]| u16::from_str_radix(str::from_utf8(escape.strip_prefix(br"\u")?).ok()?, 16).ok();
-    let character = char::decode_utf16(json.chunks_exact(UNICODE_ESCAPE_BYTES).map_while(code_unit)).next()?.ok()?;
+    let character =
+        char::decode_utf16(json.as_chunks::<UNICODE_ESCAPE_BYTES>().0.iter().map_while(|escape| code_unit(escape)))
+            .next()?
+            .ok()?;
     Some((character, character.len_utf16() * UNICODE_ESCAPE_BYTES))
 }
 

@@ -70,7 +70,7 @@ fn functions(mapping: &Mapping) -> Option<Vec<(u64, u64, String)>> {
         let (offset, length) = segment.file_range();
         // Neighbours may share a page.
         let is_executable =
-            matches!(segment.flags(), SegmentFlags::Elf { p_flags } if p_flags & object::elf::PF_X != 0);
+            matches!(segment.flags(), SegmentFlags::Elf { p_flags, .. } if p_flags.contains(object::elf::PF_X));
         is_executable && mapping.offset >= offset & !0xfff && mapping.offset < offset.saturating_add(length)
     })?;
     let address_in_file = segment.address().wrapping_add(mapping.offset).wrapping_sub(segment.file_range().0);

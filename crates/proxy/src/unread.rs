@@ -64,7 +64,7 @@ impl Unread {
     /// Counts what a call keeps however much its client reads, if that fits beside the other calls.
     pub fn add_to_calls(self: &Arc<Self>, bytes: usize) -> Option<CallGuard> {
         let add = |calls| Some(calls + bytes).filter(|sum| *sum <= CONNECTION_UNREAD_BYTES_MAX);
-        self.calls.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        self.calls.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(CallGuard { unread: Arc::clone(self), bytes })
     }
 
@@ -80,7 +80,7 @@ impl Unread {
     /// Like [`Self::hold`], unless the count would exceed `bytes_max`.
     pub fn try_hold(self: &Arc<Self>, bytes: usize, bytes_max: usize) -> Option<UnreadGuard> {
         let add = |own| self.has_room(own, bytes, bytes_max).then_some(own + bytes);
-        self.connection.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        self.connection.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         self.record_progress();
         Some(self.guard(bytes))
     }

@@ -574,13 +574,13 @@ fn clients_of_the_proxy_survive_the_death_of_a_member() {
             let written = client.kv().put(request).await?.into_inner();
             Ok::<i64, tonic::Status>(written.header.unwrap().revision)
         };
-        for killed in 0..3 {
-            tokio::task::block_in_place(|| cluster.members[killed].kill());
+        for killed in &mut cluster.members {
+            tokio::task::block_in_place(|| killed.kill());
             for proxy in [&grpc, &gateway] {
                 until("two of three members are enough", async || write(proxy.client()).await).await;
             }
             assert_eq!(keep_alive.renew(lease).await, 60);
-            tokio::task::block_in_place(|| cluster.members[killed].restart()).expect("the member starts again");
+            tokio::task::block_in_place(|| killed.restart()).expect("the member starts again");
             let last = until("a write succeeds", async || write(client.clone()).await).await;
             let mut before = 0;
             while before < last {

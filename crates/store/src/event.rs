@@ -48,7 +48,7 @@ impl Event {
 }
 
 /// The events of a revision. Most revisions have one, which needs no allocation.
-pub type Events = SmallVec<[Event; 1]>;
+pub type Events = SmallVec<Event, 1>;
 
 /// All changes of one main revision. Watchers receive a batch completely or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::RecursiveRwLock;
 
 use crate::backend::{Backend, BackendError, Bucket, CommitBatch, Operation, ReadTransaction};
 use crate::revision::Revision;
@@ -15,7 +15,7 @@ type Records = BTreeMap<(Bucket, Box<[u8]>), Arc<[u8]>>;
 
 #[derive(Debug, Default)]
 pub struct MemoryBackend {
-    records: RwLock<Records>,
+    records: RecursiveRwLock<Records>,
 }
 
 impl MemoryBackend {
@@ -25,7 +25,7 @@ impl MemoryBackend {
 
     /// A copy of the committed records.
     pub fn snapshot(&self) -> Self {
-        Self { records: RwLock::new(self.records.read().clone()) }
+        Self { records: RecursiveRwLock::new(self.records.read().clone()) }
     }
 
     /// Replaces the content by that of another backend, as a received snapshot does.
@@ -56,9 +56,9 @@ impl Backend for MemoryBackend {
         &self,
         action: &mut dyn FnMut(&dyn ReadTransaction) -> Result<(), BackendError>,
     ) -> Result<(), BackendError> {
-        // `read_recursive` does not queue behind a waiting commit. Queueing could deadlock, because this reader may
+        // With this kind of lock, a reader does not queue behind a waiting commit. Queueing could deadlock, because this reader may
         // hold a lock that another reader's `action` needs.
-        let records = self.records.read_recursive();
+        let records = self.records.read();
         action(&MemoryTransaction(&records))
     }
 

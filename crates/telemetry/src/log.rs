@@ -151,7 +151,7 @@ enum Sink {
 impl Sink {
     /// Standard output or standard error.
     fn standard(format: LogFormat, is_stdout: bool, output: Arc<Output>) -> Sink {
-        match Some(is_stdout).filter(|_| format == LogFormat::Automatic).and_then(Terminal::find) {
+        match (format == LogFormat::Automatic).then_some(is_stdout).and_then(Terminal::find) {
             Some(terminal) => Sink::Terminal(terminal, output),
             None => Sink::Lines(output),
         }

@@ -10,9 +10,14 @@ use tokio_rustls::rustls::crypto::{
 };
 use tokio_rustls::rustls::{Error, NamedGroup, PeerMisbehaved, ProtocolVersion};
 
+#[expect(deprecated, reason = "ring has no post-quantum group, which `provider` adds")]
+fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 pub fn provider() -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
-    let mut ring = ring::default_provider();
+    let mut ring = ring_provider();
     ring.kx_groups.push(&X25519MlKem768);
     for group in &mut provider.kx_groups {
         *group = ring.kx_groups.iter().copied().find(|other| other.name() == group.name()).unwrap_or(*group);
@@ -35,7 +40,7 @@ impl SupportedKxGroup for X25519MlKem768 {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
         let failed = || Error::General("cannot make an ML-KEM key".to_owned());
         let mut seed = [0; 64];
-        ring::default_provider().secure_random.fill(&mut seed)?;
+        ring_provider().secure_random.fill(&mut seed)?;
         let ml_kem = MlKemKey::from_seed(&seed).ok_or_else(failed)?;
         let x25519 = ring::kx_group::X25519.start()?;
         let key_share = [&ml_kem.public_key().ok_or_else(failed)?, x25519.pub_key()].concat();

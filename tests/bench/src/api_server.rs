@@ -156,7 +156,7 @@ impl ApiServer {
         let Objects { next_pod, .. } = &self.objects;
         let pods = self.objects.pods();
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / WRITES_PER_SECOND);
-        for count in 0.. {
+        for count in 0..=usize::MAX {
             ticks.tick().await;
             if Rc::strong_count(self) > WAITING_WRITES_MAX {
                 self.note(|seen| seen.errors += 1);
@@ -183,7 +183,7 @@ impl ApiServer {
     /// Each list begins in another namespace, and ends after some pages.
     async fn list(&self, address: SocketAddr) -> Result<(), String> {
         let channel = Channel::open(address).await?;
-        for list in 0.. {
+        for list in 0..=u64::MAX {
             let key = format!("{PODS}namespace-{}/", mix(list) % NAMESPACES as u64).into();
             let mut request = RangeRequest { key, range_end: end_of(PODS), limit: PAGE_KEYS, ..Default::default() };
             for _ in 0..PAGES_PER_LIST {

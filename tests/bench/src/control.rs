@@ -52,10 +52,11 @@ impl Control {
     /// time would lose its slowest samples.
     pub fn wait_for_last_replies(&self) {
         let began = Instant::now();
-        while self.unanswered.load(Ordering::Relaxed) > 0
-            && began.elapsed() < LAST_REPLIES_TIME_MAX
-            && self.wait(Duration::from_millis(1)).is_ok()
-        {}
+        while self.unanswered.load(Ordering::Relaxed) > 0 && began.elapsed() < LAST_REPLIES_TIME_MAX {
+            if self.wait(Duration::from_millis(1)).is_err() {
+                return;
+            }
+        }
     }
 
     pub fn stop(&self) {

@@ -4,6 +4,9 @@
   <groupId>kvorum</groupId>
   <artifactId>tests-java</artifactId>
   <version>1</version>
+  <prerequisites>
+    <maven>3.10</maven>
+  </prerequisites>
   <dependencies>
     <dependency>
       <groupId>io.etcd</groupId>
@@ -13,7 +16,7 @@
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-nop</artifactId>
-      <version>2.0.18</version>
+      <version>2.0.20</version>
     </dependency>
   </dependencies>
 </project>

@@ -31,7 +31,7 @@ pub fn forgetful_disk() -> Result<PathBuf, String> {
             let library = folder.join("forgetful_disk.so");
             let fresh = folder.join(format!("forgetful_disk-{}.so", std::process::id()));
             let mut build = Command::new(compiler);
-            build.args(["-O1", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o"]);
+            build.args(["-std=gnu23", "-O1", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o"]);
             tools::run(build.arg(&fresh).arg(source).arg("-lpthread")).expect("the forgetful disk must build");
             fs::rename(&fresh, &library).map_err(|error| error.to_string())?;
             Ok(library)

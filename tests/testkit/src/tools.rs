@@ -390,10 +390,13 @@ pub fn cargo() -> PathBuf {
     std::env::var_os("CARGO").map_or_else(|| PathBuf::from("cargo"), PathBuf::from)
 }
 
-fn profile_folder() -> PathBuf {
+/// The folder of cargo's profile, such as `target/debug`. A program is in that folder, and a test in its
+/// `build/PACKAGE/HASH/out`.
+pub fn profile_folder() -> PathBuf {
     let executable = std::env::current_exe().expect("a running test has a path");
-    let deps = executable.parent().expect("an executable is in a folder");
-    if deps.ends_with("deps") { deps.parent().expect("deps is inside a profile folder") } else { deps }.to_path_buf()
+    let folder = executable.parent().expect("an executable is in a folder");
+    let levels = if folder.ends_with("out") { 4 } else { 0 };
+    folder.ancestors().nth(levels).expect("a test is inside a profile folder").to_path_buf()
 }
 
 /// A program from `PATH`.

@@ -201,7 +201,7 @@ impl BoltFile {
         while done < count {
             let step = (count - done).min(FREELIST_STEP_BYTES as u64 / 8);
             let numbers = self.read(offset + begin + done * 8, step as usize * 8)?;
-            for number in numbers.chunks_exact(8) {
+            for number in numbers.as_chunks::<8>().0 {
                 let free = format::u64_at(number, 0);
                 if free < 2 || free >= page_count || !marks.free.insert(free) {
                     return Err(self.malformed(page, format!("page {free} cannot be free, or is listed twice")));

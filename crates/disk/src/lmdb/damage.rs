@@ -442,7 +442,8 @@ impl FileChecker<'_> {
         };
 
         let mut newest = u64::MAX;
-        for free in numbers.chunks_exact(PAGE_NUMBER_BYTES).take(count).filter_map(|number| u64_at(number, 0)) {
+        for free in numbers.as_chunks::<PAGE_NUMBER_BYTES>().0.iter().take(count).filter_map(|number| u64_at(number, 0))
+        {
             if free >= newest {
                 return damaged(number, "has a free list out of order");
             }

@@ -125,7 +125,7 @@ mod tests {
         let name = |length: usize, last: u8| [vec![b'n'; length - 1], vec![last]].concat();
         let mut keys = vec![b"a".to_vec(), b"n".to_vec(), b"o".to_vec(), vec![b'n'; PREFIX_BYTES]];
         for length in [PREFIX_BYTES + 1, PLAIN_KEY_BYTES_MAX, PLAIN_KEY_BYTES_MAX + 1, 32_768] {
-            keys.extend([b'a', b'b', b'n', b'z'].map(|last| name(length, last)));
+            keys.extend(b"abnz".map(|last| name(length, last)));
         }
         let mut stored: Vec<(Vec<u8>, Vec<u8>)> = keys
             .iter()

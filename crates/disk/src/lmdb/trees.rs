@@ -1,9 +1,10 @@
 //! The trees of an LMDB environment, and the only way to write to them, which keeps checksums and totals up to date.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use heed::types::Bytes;
-use heed::{Database, Env, MdbError, PutFlags, RoTxn, RwTxn, WithoutTls};
+use heed::{CommitOrAbort, CommitToken, Database, Env, MdbError, OnCommit, PutFlags, RoTxn, RwTxn, WithoutTls};
 use kvorum_store::backend::{Bucket, Operation};
 use parking_lot::Mutex;
 
@@ -13,7 +14,7 @@ use super::long_keys::{stored_key, stored_value};
 use super::sizes::record_bytes;
 use crate::format::DataFormat;
 
-pub(super) type BucketDatabase = Database<Bytes, Bytes>;
+pub(super) type BucketDatabase = Database<'static, Bytes, Bytes>;
 
 /// The error for a stored value or for totals that cannot be what a commit wrote.
 const CORRUPTED: heed::Error = heed::Error::Mdb(MdbError::Corrupted);
@@ -38,49 +39,77 @@ pub(super) struct Trees {
     committed: Mutex<Option<Arc<[u8]>>>,
 }
 
+/// The trees as the transaction that opens them sees them. LMDB keeps their handles only if it commits.
+struct Opening<'t> {
+    databases: Vec<Database<'t, Bytes, Bytes>>,
+    names: Database<'t, Bytes, Bytes>,
+    format: DataFormat,
+    committed: Option<Arc<[u8]>>,
+}
+
+impl OnCommit for Opening<'_> {
+    type Committed = Trees;
+
+    fn on_commit(self, token: &CommitToken) -> Trees {
+        Trees {
+            databases: self.databases.into_iter().map(|database| database.on_commit(token)).collect(),
+            names: self.names.on_commit(token),
+            format: self.format,
+            committed: Mutex::new(self.committed),
+        }
+    }
+}
+
 impl Trees {
     /// Creates the empty trees of a new environment.
     pub(super) fn create(environment: &Env<WithoutTls>, format: DataFormat) -> heed::Result<Self> {
-        let mut transaction = environment.write_txn()?;
-        let names: BucketDatabase = environment.create_database(&mut transaction, None)?;
-        names.put(&mut transaction, format_record::KEY, format.number().to_string().as_bytes())?;
-        if format.has_checksums() {
-            names.put(&mut transaction, TOTALS_KEY, &Totals::default().encode())?;
-        }
-        Self::open_in(environment, transaction)
+        Self::open_for_writing(environment, Some(format))
     }
 
     /// Opens the trees of an environment, and creates those that are missing.
     pub(super) fn open(environment: &Env<WithoutTls>) -> heed::Result<Self> {
-        Self::open_in(environment, environment.write_txn()?)
+        Self::open_for_writing(environment, None)
     }
 
-    fn open_in(environment: &Env<WithoutTls>, mut transaction: RwTxn<'_>) -> heed::Result<Self> {
-        let names = environment.create_database(&mut transaction, None)?;
-        let databases = Tree::all().map(|tree| environment.create_database(&mut transaction, Some(tree.name())));
-        let databases = databases.collect::<heed::Result<_>>()?;
-        let format = format_in(names, &transaction)?;
-        let committed = Mutex::new(names.get(&transaction, TOTALS_KEY)?.map(Arc::from));
-        transaction.commit()?;
-        Ok(Self { databases, names, format, committed })
+    fn open_for_writing(environment: &Env<WithoutTls>, new_format: Option<DataFormat>) -> heed::Result<Self> {
+        let opened = environment.create_databases_and_commit(environment.write_txn()?, |opener, transaction| {
+            let names: Database<'_, Bytes, Bytes> = opener.create_database(transaction, None)?;
+            if let Some(format) = new_format {
+                names.put(transaction, format_record::KEY, format.number().to_string().as_bytes())?;
+                if format.has_checksums() {
+                    names.put(transaction, TOTALS_KEY, &Totals::default().encode())?;
+                }
+            }
+
+            let databases = Tree::all().map(|tree| opener.create_database(transaction, Some(tree.name())));
+            let databases = databases.collect::<heed::Result<_>>()?;
+            let format = format_in(names, transaction)?;
+            let committed = names.get(transaction, TOTALS_KEY)?.map(Arc::from);
+            heed::Result::Ok(CommitOrAbort::<_, Infallible>::Commit(Opening { databases, names, format, committed }))
+        });
+        let CommitOrAbort::Commit(trees) = opened?;
+        Ok(trees)
     }
 
     /// Opens the trees of an environment that must not change. The inner error is the name of a missing tree.
     pub(super) fn open_read_only(environment: &Env<WithoutTls>) -> heed::Result<Result<Self, &'static str>> {
-        let transaction = environment.read_txn()?;
-        let names = environment.open_database(&transaction, None)?.ok_or(CORRUPTED)?;
-        let mut databases = Vec::new();
-        for tree in Tree::all() {
-            let Some(database) = environment.open_database(&transaction, Some(tree.name()))? else {
-                return Ok(Err(tree.name()));
-            };
-            databases.push(database);
-        }
+        let opened = environment.open_databases_and_commit(environment.read_txn()?, |opener, transaction| {
+            let names = opener.open_database(transaction, None)?.ok_or(CORRUPTED)?;
+            let mut databases = Vec::new();
+            for tree in Tree::all() {
+                let Some(database) = opener.open_database(transaction, Some(tree.name()))? else {
+                    return Ok(CommitOrAbort::Abort(tree.name()));
+                };
+                databases.push(database);
+            }
 
-        let format = format_in(names, &transaction)?;
-        // LMDB keeps database handles open only if the transaction that opened them commits.
-        transaction.commit()?;
-        Ok(Ok(Self { databases, names, format, committed: Mutex::default() }))
+            let format = format_in(names, transaction)?;
+            heed::Result::Ok(CommitOrAbort::Commit(Opening { databases, names, format, committed: None }))
+        });
+        Ok(match opened? {
+            CommitOrAbort::Commit(trees) => Ok(trees),
+            CommitOrAbort::Abort(missing) => Err(missing),
+        })
     }
 
     /// Makes a commit that changes no data. LMDB keeps its last two commits, so both then have the same data.
@@ -131,7 +160,7 @@ impl Trees {
     }
 }
 
-fn format_in(names: BucketDatabase, transaction: &RoTxn<'_>) -> heed::Result<DataFormat> {
+fn format_in(names: Database<'_, Bytes, Bytes>, transaction: &RoTxn<'_>) -> heed::Result<DataFormat> {
     let number = names.get(transaction, format_record::KEY)?;
     Ok(format_record::format_of(number, names.get(transaction, TOTALS_KEY)?.is_some()))
 }

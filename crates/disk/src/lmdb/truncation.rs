@@ -206,7 +206,7 @@ impl FreePages<'_> {
         };
 
         let Some(count) = u64_at(list, 0).and_then(|count| usize::try_from(count).ok()) else { return Ok(None) };
-        let numbers = list[PAGE_NUMBER_BYTES..].chunks_exact(PAGE_NUMBER_BYTES).take(count);
+        let numbers = list[PAGE_NUMBER_BYTES..].as_chunks::<PAGE_NUMBER_BYTES>().0.iter().take(count);
         let numbers = numbers.filter_map(|number| u64_at(number, 0));
         self.found.extend(numbers.filter(|number| self.wanted.contains(number)));
         Ok(Some(()))

@@ -57,7 +57,7 @@ impl StreamWindows {
     /// The SETTINGS frame to send in place of h2's.
     pub(super) fn narrow(&self, settings: &[u8]) -> Vec<u8> {
         let mut frame = settings.to_vec();
-        let mut settings = frame[FRAME_HEAD_BYTES..].chunks_exact_mut(SETTING_BYTES);
+        let mut settings = frame[FRAME_HEAD_BYTES..].as_chunks_mut::<SETTING_BYTES>().0.iter_mut();
         let window = settings.find(|setting| setting.starts_with(&INITIAL_WINDOW_SIZE)).expect("h2 has a window");
         window[INITIAL_WINDOW_SIZE.len()..].copy_from_slice(&self.account.stream_window.to_be_bytes());
         frame

@@ -105,7 +105,7 @@ pub async fn run(core: &Arc<Core>, dialer: &Dialer, add_checksums: &impl AsyncFn
             retry_pause = (retry_pause * 2).min(RETRY_PAUSE_MAX);
         }
         if core.lifecycle.damage().is_some() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
     }
 }

@@ -23,8 +23,8 @@ impl ClientService {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("dns lookup errors: {secure} and {insecure}")]
 pub struct NoServices {
-    secure: LookupError,
-    insecure: LookupError,
+    secure: Box<LookupError>,
+    insecure: Box<LookupError>,
 }
 
 /// Looks up `_etcd-client-ssl._tcp.DOMAIN` and `_etcd-client._tcp.DOMAIN`. Those with TLS come first.
@@ -32,7 +32,7 @@ pub async fn find(servers: &NameServers, domain: &str, suffix: &str) -> Result<V
     let secure = look_up(servers, true, domain, suffix).await;
     let insecure = look_up(servers, false, domain, suffix).await;
     match (secure, insecure) {
-        (Err(secure), Err(insecure)) => Err(NoServices { secure, insecure }),
+        (Err(secure), Err(insecure)) => Err(NoServices { secure: secure.into(), insecure: insecure.into() }),
         (secure, insecure) => Ok([secure.unwrap_or_default(), insecure.unwrap_or_default()].concat()),
     }
 }

@@ -6,7 +6,7 @@ const PARTS_MAX: usize = 2;
 /// The prefix under which a key is counted: its first two parts, but never the last one. Parts end with `/`; in a key
 /// without one with `:`, or else with `.`. A key of a single part is counted without the number at its end.
 pub fn key_prefix(key: &[u8]) -> &[u8] {
-    let Some(separator) = [b'/', b':', b'.'].into_iter().find(|separator| key.contains(separator)) else {
+    let Some(separator) = b"/:.".iter().copied().find(|separator| key.contains(separator)) else {
         let name = key.iter().rposition(|byte| !byte.is_ascii_digit()).map_or(0, |last| last + 1);
         return &key[..name];
     };

@@ -302,7 +302,7 @@ SLOW WATCHER  USER    KEY  REVISIONS BEHIND
     #[test]
     fn keys_change_order_and_period_and_lists_fit_the_window() {
         let mut view = View { period: Period::Minute, order: Order::Time };
-        [b'x', b'B', b'h'].into_iter().for_each(|key| view.press(key));
+        b"xBh".iter().for_each(|key| view.press(*key));
         assert_eq!(view, View { period: Period::Hour, order: Order::Bytes });
         let shown = lines(&members(), &view, Some((80, 15)));
         assert!(shown[0].starts_with("The last hour, by bytes   [t]ime"), "{}", shown[0]);

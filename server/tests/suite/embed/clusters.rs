@@ -170,9 +170,9 @@ fn force_new_cluster_turns_one_member_into_a_cluster() {
         let mut cluster = start_cluster(3, |_| {});
         cluster.client(1).put("a", "1").await;
         cluster.agree().await;
-        for index in 0..3 {
+        for member in &mut cluster.members[..3] {
             // Without a quorum, a stop does not wait for the other members.
-            cluster.members[index].stop();
+            member.stop();
         }
         let alone = &mut cluster.members[2];
         alone.config.cluster.force_new_cluster = true;

@@ -45,8 +45,8 @@ fn force_new_cluster_keeps_the_last_acknowledged_write() {
         cluster.client(1).put("a", "1").await;
         cluster.agree().await;
         let own_id = cluster.members[2].id();
-        for index in 0..3 {
-            cluster.members[index].stop();
+        for member in &mut cluster.members[..3] {
+            member.stop();
         }
         // The log also contains a removal of the survivor, which must not stop it.
         let removal = ConfChange {

@@ -10,8 +10,8 @@ async fn two_clusters() -> [Cluster; 2] {
     for (cluster, name) in clusters.iter_mut().zip(["a", "b"]) {
         cluster.client(0).put("cluster", name).await;
         cluster.agree().await;
-        for index in 0..3 {
-            cluster.members[index].stop();
+        for member in &mut cluster.members[..3] {
+            member.stop();
         }
     }
     clusters

@@ -108,8 +108,9 @@ fn backups_that_nobody_reads_give_way_to_others() {
 fn open_copies(folder: &Path) -> usize {
     const LINE_BYTES: usize = 64;
     let table = std::fs::read(folder.join("member/backend/lock.mdb")).expect("the database has a lock file");
-    let is_reading = |line: &&[u8]| line[..8] != [0xff; 8] && line[8..12] == std::process::id().to_ne_bytes();
-    table.chunks_exact(LINE_BYTES).filter(is_reading).count()
+    let is_reading =
+        |line: &&[u8; LINE_BYTES]| line[..8] != [0xff; 8] && line[8..12] == std::process::id().to_ne_bytes();
+    table.as_chunks::<LINE_BYTES>().0.iter().filter(is_reading).count()
 }
 
 #[test]

@@ -143,7 +143,7 @@ async fn keep_watching(api: &Api, path: &str, counts: &Counts) -> Result<(), Str
 async fn keep_requesting(api: Rc<Api>, counts: &Arc<Counts>) -> Result<(), String> {
     let mut ticks = tokio::time::interval(REQUEST_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    for step in 0.. {
+    for step in 0..=usize::MAX {
         ticks.tick().await;
         tokio::task::spawn_local(request(Rc::clone(&api), step, Arc::clone(counts)));
     }

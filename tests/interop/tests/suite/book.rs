@@ -182,8 +182,7 @@ fn programs(pages: &[Page]) -> Programs {
         programs.push(("go", path));
     }
     // `cargo test --workspace` builds the examples.
-    let executable = std::env::current_exe().expect("a running test has a path");
-    let example = executable.parent().and_then(Path::parent).map(|folder| folder.join("examples/members"));
-    programs.extend(example.filter(|path| path.is_file()).map(|path| ("cargo", path)));
+    let example = tools::profile_folder().join("examples/members");
+    programs.extend(example.is_file().then_some(("cargo", example)));
     Programs(programs)
 }

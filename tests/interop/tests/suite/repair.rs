@@ -735,8 +735,7 @@ fn a_lone_member_rebuilds_its_database_from_its_log() {
 /// Copies the members' disks one after the other, with a write before each copy, and puts all copies back.
 async fn roll_back_all(size: usize) -> Cluster {
     let mut cluster = Cluster::bootstrap(&vec![&Program::under_test(); size], &[QUICK_ELECTIONS]).await;
-    for index in 0..size {
-        let member = &mut cluster.members[index];
+    for (index, member) in cluster.members.iter_mut().enumerate() {
         until("a write succeeds", async || member.client().try_put(put("counter", index.to_string())).await).await;
         // Members hear with the leader's next ticks how far the others have stored the log.
         let lease = member.client().grant(1).await;

@@ -184,7 +184,7 @@ impl World {
             || restart == Restart::AfterCrash;
 
         let id = self.machines[machine].id;
-        let fork = Some(fork).filter(|_| !self.has(Bug::SplitBrainGivesWay));
+        let fork = (!self.has(Bug::SplitBrainGivesWay)).then_some(fork);
         let gives_way = self.running(machine).raft.handle_removal_notice(id, fork) == RemovalNotice::Removed;
         self.count(if gives_way { "gives way to a recovery" } else { "split brain" });
         match gives_way {

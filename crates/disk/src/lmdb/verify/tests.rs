@@ -131,7 +131,7 @@ fn a_stopped_database_with_any_damage_is_refused_or_has_the_data_of_a_commit() {
 fn bytes_of_structure(file: &[u8]) -> Vec<usize> {
     let number_at = |page: &[u8], at: usize| usize::from(u16::from_le_bytes([page[at], page[at + 1]]));
     let mut places = Vec::new();
-    for (number, page) in file.chunks_exact(BLOCK_BYTES).enumerate() {
+    for (number, page) in file.as_chunks::<BLOCK_BYTES>().0.iter().enumerate() {
         let first_node = number_at(page, 16).min(BLOCK_BYTES - 8);
         let ranges = match page.windows(TOTALS_KEY.len()).any(|key| key == TOTALS_KEY) {
             _ if number < 2 => [0..152, 0..0],

@@ -172,7 +172,7 @@ fn ttl(lease: i64) -> i64 {
 }
 
 async fn administer(client: Client, shared: Arc<Shared>) {
-    for number in 0.. {
+    for number in 0..=i64::MAX {
         let step = Step::of(number);
         while step.send(&client).await.is_err() {
             tokio::time::sleep(POLL_INTERVAL).await;
