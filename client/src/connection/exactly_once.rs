@@ -66,6 +66,17 @@ impl Attempt for Ending {
     }
 }
 
+/// The outcome of fetching a floor.
+impl Attempt for Option<Member> {
+    fn is_final(&self) -> bool {
+        self.is_some()
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        false
+    }
+}
+
 impl<'a> Write<'a> {
     /// `None` if the method takes no ticket, or if the call is a transaction that only reads.
     pub(super) fn new(hedger: Hedger<'a>, method: Method, message: &'a Bytes) -> Option<Self> {
@@ -93,10 +104,14 @@ impl<'a> Write<'a> {
         let pool = self.hedger.pool;
         loop {
             let other = self.doubt.as_ref().and_then(|doubt| pool.other_member(&head, &doubt.member));
-            let member = match other {
+            let mut member = match other {
                 Some(member) => member,
                 None => pool.member_for(&head).await.map_err(classify)?,
             };
+            if self.doubt.is_none() && self.hedger.may_move(&head) && member.tickets().has_old_floor() {
+                member = Box::pin(self.first_with_recent_floor(member, &head)).await;
+            }
+
             let ticket = match &self.doubt {
                 Some(doubt) => Some(Ticket { is_repetition: true, ..doubt.ticket }),
                 None => member.tickets().issue().await.filter(|_| self.refusals <= RENEWALS_MAX),
@@ -137,6 +152,13 @@ impl<'a> Write<'a> {
                 }
             }
         }
+    }
+
+    /// Fetches a floor from `member`, and from another one as well if `member` is late. The write is not sent yet, so
+    /// it can go to either.
+    async fn first_with_recent_floor(&self, member: Member, head: &CallHead) -> Member {
+        let (first, until_late) = (member.clone().with_recent_floor(), sleep(self.hedger.budget.prompt_answer_time()));
+        self.hedger.race(&member, head, first, until_late, Member::with_recent_floor).await.unwrap_or(member)
     }
 
     /// Sends the write to `member`, and to another one as well if `member` is late.

@@ -28,6 +28,8 @@ use super::{CallHead, Failure, ReceiveHalf, SendHalf, Sent};
 use crate::config::Config;
 use crate::error::Code;
 
+const FLOOR_WANTED: http::HeaderValue = http::HeaderValue::from_static("wanted");
+
 /// Flow-control window of a stream: how much of a large answer may wait for a slow reader.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 
@@ -258,18 +260,21 @@ impl HttpConnection {
         &self.shared.tickets
     }
 
-    /// Whether a member answers a call for tickets whose request is empty. The call does not count as one of the
-    /// program.
+    /// Whether a member answers a call for tickets whose request is empty. The answer brings a floor. The call does
+    /// not count as one of the program.
     pub async fn probe_ticket_route(&self) -> bool {
         let (token, deadline, endpoint) = Default::default();
         let head = CallHead { path: PROBE_PATH, token, require_leader: false, deadline, endpoint, may_move: false };
         let response = async {
-            let request = request(&head, &self.endpoint).ok()?;
+            let mut request = request(&head, &self.endpoint).ok()?;
+            request.headers_mut().insert(FLOOR_HEADER, FLOOR_WANTED);
             let (response, mut stream) = self.sender.clone().ready().await.ok()?.send_request(request, false).ok()?;
             stream.send_data(Frame::new(Bytes::new()), true).ok()?;
             response.await.ok()
         };
-        response.await.is_some_and(|response| response.headers().contains_key(FINAL_HEADER))
+        let Some(response) = response.await else { return false };
+        self.tickets().record_floor(response.headers());
+        response.headers().contains_key(FINAL_HEADER)
     }
 
     /// Sends one message and waits for the answer.
@@ -307,7 +312,7 @@ impl HttpConnection {
     async fn begin(&self, head: &CallHead, only: Option<Bytes>) -> Result<(Sender, Receiver), Failure> {
         let mut request = request(head, &self.endpoint)?;
         if only.is_some() && self.tickets().wants_floor() {
-            request.headers_mut().insert(FLOOR_HEADER, http::HeaderValue::from_static("wanted"));
+            request.headers_mut().insert(FLOOR_HEADER, FLOOR_WANTED);
         }
         let mut sender = self.sender.clone();
         let closing = |_: h2::Error| {

@@ -257,6 +257,12 @@ impl Member {
         self.connection.unary(head, message).await
     }
 
+    /// This member with a recent floor; `None` if it has failed to give one.
+    pub(crate) async fn with_recent_floor(self) -> Option<Self> {
+        let has_floor = self.tickets().fetch_floor(self.connection.probe_ticket_route()).await;
+        has_floor.then_some(self)
+    }
+
     /// Records that another member has answered a call for which this one is late.
     pub(crate) fn record_outrun(&self) {
         self.tickets().set_outrun(true);

@@ -4,6 +4,9 @@
 //! A proxy that routes by path may pass floors on, but answer the methods for tickets itself, with a status such as
 //! 503. That status can also hide an execution, so the write could neither succeed nor go on without its ticket. So
 //! after its first floor, a connection *probes* the route with an empty request, and uses no ticket before.
+//!
+//! Members forget old writes, so a write with an old floor cannot be repeated. After a pause, the same request
+//! therefore fetches a new floor before a write is sent.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -19,6 +22,12 @@ use crate::backoff::random;
 /// How often calls ask for a new floor. The younger its floor is, the longer a write can be repeated.
 const FLOOR_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A floor is old after this time. Members remember the writes of several seconds at all but the highest rates.
+const FLOOR_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// A far member's floor is old only after this many round trips, so that fetching floors takes at most 1 % of the time.
+const FLOOR_AGE_ROUND_TRIPS: u32 = 100;
+
 /// How long writes wait for the first probe. A proxy may never answer it, and then they go without tickets.
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -28,6 +37,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 pub struct Tickets {
     state: Mutex<State>,
     route: watch::Sender<Route>,
+    /// Held by the one write that fetches a floor for all that wait.
+    fetching: tokio::sync::Mutex<()>,
 }
 
 /// Whether calls with tickets get through to a member.
@@ -44,6 +55,10 @@ enum Route {
 
 struct State {
     floor: Option<Floor>,
+    /// When `floor` arrived, or when fetching a new one last failed.
+    floor_at: Instant,
+    /// The shortest time that a probe has taken.
+    round_trip: Option<Duration>,
     /// When a call is next to ask for a floor.
     ask_at: Instant,
     last_id: WriteId,
@@ -62,13 +77,15 @@ impl Tickets {
         let last_id = WriteId([random() ^ clock, random()]);
         let state = State {
             floor: None,
+            floor_at: Instant::now(),
+            round_trip: None,
             ask_at: Instant::now(),
             last_id,
             write_time: Duration::ZERO,
             is_outrun: false,
             checked_at: None,
         };
-        Self { state: Mutex::new(state), route: watch::Sender::new(Route::Unneeded) }
+        Self { state: Mutex::new(state), route: watch::Sender::new(Route::Unneeded), fetching: Default::default() }
     }
 
     /// Whether the call that begins now should ask for a floor.
@@ -84,7 +101,10 @@ impl Tickets {
     /// Takes the floor from the headers of a response, if they speak of one.
     pub fn record_floor(&self, headers: &HeaderMap) {
         let Some(value) = headers.get(FLOOR_HEADER) else { return };
-        self.state.lock().floor = value.to_str().ok().and_then(Floor::parse);
+        let mut state = self.state.lock();
+        (state.floor, state.floor_at) = (value.to_str().ok().and_then(Floor::parse), Instant::now());
+        drop(state);
+
         self.route.send_if_modified(|route| {
             let is_first = *route == Route::Unneeded;
             if is_first {
@@ -94,11 +114,35 @@ impl Tickets {
         });
     }
 
+    pub fn has_old_floor(&self) -> bool {
+        let state = self.state.lock();
+        let age_max = FLOOR_AGE_MAX.max(state.round_trip.unwrap_or_default() * FLOOR_AGE_ROUND_TRIPS);
+        state.floor.is_some() && state.floor_at.elapsed() > age_max && *self.route.borrow() == Route::Open
+    }
+
+    /// Replaces an old floor by means of `probe`. Returns false if no member has answered that.
+    pub async fn fetch_floor(&self, probe: impl Future<Output = bool>) -> bool {
+        let _turn = self.fetching.lock().await;
+        !self.has_old_floor() || self.time_probe(probe).await
+    }
+
+    async fn time_probe(&self, probe: impl Future<Output = bool>) -> bool {
+        let began = Instant::now();
+        let is_answered = probe.await;
+
+        let mut state = self.state.lock();
+        state.floor_at = Instant::now();
+        if is_answered {
+            state.round_trip = Some(began.elapsed().min(state.round_trip.unwrap_or(Duration::MAX)));
+        }
+        is_answered
+    }
+
     /// Calls `probe` whenever the route is in question. It returns whether a member has answered.
     pub async fn keep_route_probed<F: Future<Output = bool>>(&self, probe: impl Fn() -> F) -> Infallible {
         self.until_route(|route| route != Route::Unneeded).await;
         loop {
-            let route = if probe().await { Route::Open } else { Route::Closed };
+            let route = if self.time_probe(probe()).await { Route::Open } else { Route::Closed };
             self.route.send_replace(route);
             self.until_route(|route| route == Route::Closed).await;
             sleep(PROBE_INTERVAL).await;

@@ -67,6 +67,32 @@ async fn a_frozen_member_fails_no_put_and_executes_none_again_when_it_wakes() {
     }
 }
 
+/// While the client is quiet, another one writes more than members remember. A write with the floor from before could
+/// not be repeated.
+#[tokio::test]
+async fn a_frozen_follower_fails_no_put_of_a_client_that_was_quiet() {
+    const REMEMBERED_PUTS_MAX: usize = 10_000;
+    let program = Program::new("m", &tools::server_under_test());
+    let mut cluster =
+        Cluster::bootstrap(&[&program; 3], &["--memory-limit-bytes=134217728", "--unsafe-no-fsync"]).await;
+    let (quiet, busy) = (connect(cluster.urls()).await, connect(cluster.urls()).await);
+    join_all((0..100).map(async |_| {
+        for _ in 0..REMEMBERED_PUTS_MAX * 3 / 2 / 100 {
+            busy.put("other", "").await.unwrap();
+        }
+    }))
+    .await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    let follower = (cluster.leader().await + 1) % 3;
+    cluster.members[follower].signal(Signal::STOP);
+    let quiet = quiet.with_timeout(Duration::from_secs(5));
+    for version in 0..6 {
+        let put = quiet.put("key", "").with_previous().await.unwrap();
+        assert_eq!(put.prev_kv.map_or(0, |previous| previous.version), version);
+    }
+}
+
 /// The first attempt is executed, and its answer is lost. The keys change again before another member answers.
 #[tokio::test]
 async fn another_member_gives_the_response_that_the_first_would_have_given() {
