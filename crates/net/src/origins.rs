@@ -165,7 +165,7 @@ mod tests {
         let builder = http::Request::builder().method(parts.next().expect("a method"));
         let builder = builder.uri(parts.next().expect("a target"));
         let headers = parts.map(|header| header.split_once('=').expect("a header"));
-        let request = headers.fold(builder, |builder, (name, value)| builder.header(name, value));
+        let request = headers.fold(builder, |builder, (name, value)| builder.header(name, value.as_bytes()));
         request.body(()).expect("a request")
     }
 

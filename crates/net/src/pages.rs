@@ -60,7 +60,7 @@ pub fn redirect_to_clean_path(uri: &Uri) -> Option<Response<Bytes>> {
     let clean = Some(format!("/{}", segments.join("/"))).filter(|clean| clean != path)?;
     let location = uri.query().map_or_else(|| clean.clone(), |query| format!("{clean}?{query}"));
     let mut response = answer(StatusCode::TEMPORARY_REDIRECT, TEXT, Bytes::new());
-    response.headers_mut().insert(http::header::LOCATION, HeaderValue::try_from(location).ok()?);
+    response.headers_mut().insert(http::header::LOCATION, HeaderValue::try_from(location.into_bytes()).ok()?);
     Some(response)
 }
 

@@ -74,7 +74,7 @@ pub fn request<B>(method: Method, url: &Url, path: &str, body: B) -> io::Result<
     *request.uri_mut() = path.parse().map_err(io::Error::other)?;
     // The URL of a Unix socket may have no host, but HTTP/1.1 requires the header.
     let host = if url.host().is_empty() { "localhost".to_owned() } else { url.host_port() };
-    let host = HeaderValue::from_str(&host).map_err(io::Error::other)?;
+    let host = HeaderValue::from_bytes(host.as_bytes()).map_err(io::Error::other)?;
     request.headers_mut().insert(http::header::HOST, host);
     request.headers_mut().insert(http::header::USER_AGENT, HeaderValue::from_static("kvorum"));
     Ok(request)

@@ -117,7 +117,7 @@ impl Identity {
             member_id: config.member_id,
             cluster_id: config.cluster_id,
             // A URL that is not a valid header value could not be dialed either.
-            urls: HeaderValue::from_str(&join(&config.urls)).ok().filter(|urls| !urls.is_empty()),
+            urls: HeaderValue::from_bytes(join(&config.urls).as_bytes()).ok().filter(|urls| !urls.is_empty()),
             cluster_hex,
             member_hex,
             data_dir: config.data_dir.clone(),

@@ -18,8 +18,9 @@ fn continuations(count: usize) -> Vec<u8> {
     [first, frame(CONTINUATION, 0, LAST, &[]).repeat(count - 1), frame(CONTINUATION, END_HEADERS, LAST, &[])].concat()
 }
 
+/// The first empty frame of a stream does not count.
 fn empty_frames(count: usize) -> Vec<u8> {
-    [headers(LAST), frame(DATA, 0, LAST, &[]).repeat(count)].concat()
+    [headers(LAST), frame(DATA, 0, LAST, &[]).repeat(1 + count)].concat()
 }
 
 /// A window larger than the maximum is an error of its stream.

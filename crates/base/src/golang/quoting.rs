@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
 /// Quotes text like Go's `strconv.Quote`: invalid UTF-8 becomes `\xNN`, and unprintable characters are escaped.
 #[must_use]
 pub fn quote(bytes: impl AsRef<[u8]>) -> String {
@@ -51,12 +53,8 @@ fn add(text: &mut String, character: char) {
 
 /// Go's `IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
 fn is_printable(character: char) -> bool {
-    if character.is_ascii() {
-        return character == ' ' || character.is_ascii_graphic();
-    }
-    // After another character, `escape_debug` escapes exactly the unprintable ones.
-    let pair = String::from_iter(['a', character]);
-    pair.escape_debug().eq(pair.chars())
+    character == ' '
+        || !matches!(character.general_category_group(), GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
 }
 
 /// Why quoted text cannot be read, in Go's words.

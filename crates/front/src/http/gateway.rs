@@ -215,7 +215,7 @@ fn failure(context: &HttpContext, status: &Status, is_stream: bool) -> Response<
     *response.status_mut() = StatusCode::from_u16(status::http_status(status.code)).expect("a valid status");
     response.headers_mut().insert(CONTENT_TYPE, JSON);
     if status.code == Code::Unauthenticated
-        && let Ok(message) = HeaderValue::from_str(&status.message)
+        && let Ok(message) = HeaderValue::from_bytes(status.message.as_bytes())
     {
         response.headers_mut().insert(http::header::WWW_AUTHENTICATE, message);
     }

@@ -271,7 +271,12 @@ impl Responder {
         let sink = match self.receiver {
             Receiver::Connection { mut respond, head } => {
                 let stream = respond.send_response(head.build(), false).ok()?;
-                StreamSink::Connection { stream, account: self.account, boundaries: MessageBoundaries::default() }
+                StreamSink::Connection {
+                    stream,
+                    account: self.account,
+                    boundaries: MessageBoundaries::default(),
+                    unsent: Bytes::new(),
+                }
             }
             Receiver::Member(sender) => StreamSink::Member(sender),
             Receiver::Gone => return None,
@@ -293,7 +298,13 @@ pub struct StreamResponder {
 
 /// Where the responses of a streaming call go.
 enum StreamSink {
-    Connection { stream: SendStream<Payload>, account: Rc<Account>, boundaries: MessageBoundaries },
+    Connection {
+        stream: SendStream<Payload>,
+        account: Rc<Account>,
+        boundaries: MessageBoundaries,
+        /// What waits for the client's window. It remains here if the sender gives up.
+        unsent: Bytes,
+    },
     Member(ReplySender),
 }
 
@@ -311,19 +322,23 @@ impl StreamResponder {
 
     /// As [`Self::send`], for bytes in which so many messages end. As with etcd, each message begins a DATA frame:
     /// eetcd, the client for Erlang, decodes only one message for each frame.
-    pub async fn send_messages(&mut self, mut frames: Bytes, messages: usize) -> bool {
+    pub async fn send_messages(&mut self, frames: Bytes, messages: usize) -> bool {
         if let Some(meter) = &self.meter {
             meter.record_sent(messages);
         }
-        let (stream, account, boundaries) = match &mut self.sink {
-            StreamSink::Connection { stream, account, boundaries } => (stream, account, boundaries),
+        let (stream, account, boundaries, unsent) = match &mut self.sink {
+            StreamSink::Connection { stream, account, boundaries, unsent } => (stream, account, boundaries, unsent),
             StreamSink::Member(sender) => return sender.send(frames).await,
         };
-        while frames.has_remaining() {
-            stream.reserve_capacity(frames.len());
+        debug_assert!(unsent.is_empty(), "only the status follows a send that was given up");
+        *unsent = frames;
+        while unsent.has_remaining() {
+            stream.reserve_capacity(unsent.len());
             let capacity = poll_fn(|context| stream.poll_capacity(context)).await;
             let Some(Ok(capacity)) = capacity else { return false };
-            let mut granted = frames.split_to(capacity.min(frames.len()));
+            let is_all = capacity >= unsent.len();
+            // An empty rest would keep the whole buffer alive.
+            let mut granted = if is_all { std::mem::take(unsent) } else { unsent.split_to(capacity) };
             while !granted.is_empty() {
                 let data = granted.split_to(boundaries.advance(&granted));
                 if stream.send_data(Payload::new(data, account), false).is_err() {
@@ -343,7 +358,14 @@ impl StreamResponder {
             trace.set_result(result.as_ref().copied().map_err(|status| (status.code, status.message.to_string())));
         }
         let mut stream = match self.sink {
-            StreamSink::Connection { stream, .. } => stream,
+            // Clients ignore a status that follows a part of a message.
+            StreamSink::Connection { mut stream, account, mut boundaries, mut unsent } => {
+                let rest = unsent.split_to(boundaries.advance(&unsent));
+                if !rest.is_empty() {
+                    drop(stream.send_data(Payload::new(rest, &account), false));
+                }
+                stream
+            }
             StreamSink::Member(sender) => return sender.finish(result),
         };
         drop(stream.send_trailers(trailers(result.as_ref().err())));

@@ -34,7 +34,7 @@ async fn put_with(member: &Member, key: &str, headers: &[(&'static str, &str)]) 
     let body = frame(&put(key, "secret").encode_to_vec());
     let add_headers = |request: &mut http::Request<()>| {
         for (name, value) in headers {
-            request.headers_mut().append(*name, HeaderValue::from_str(value).expect("a valid header"));
+            request.headers_mut().append(*name, HeaderValue::from_bytes(value.as_bytes()).expect("a valid header"));
         }
     };
     connection.call(&format!("/{PUT}"), body, add_headers).await.expect("an answer")
