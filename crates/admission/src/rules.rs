@@ -7,6 +7,8 @@ pub(crate) enum Rule {
     LargeCallsWait,
     /// Connections of another size do not count towards that, and one that holds little never waits.
     SizesAreSeparate,
+    /// However much is free, a connection's calls wait before its fixed cap would reject them.
+    CallsWaitBelowCap,
     /// A call does not pass those that wait for its size.
     CallsTakeTurns,
     /// A connection that holds much more than is free gets "too many requests".
@@ -41,9 +43,10 @@ pub(crate) enum Rule {
 
 impl Rule {
     #[cfg(test)]
-    pub(crate) const ALL: [Self; 17] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::LargeCallsWait,
         Self::SizesAreSeparate,
+        Self::CallsWaitBelowCap,
         Self::CallsTakeTurns,
         Self::FullConnectionsAreRejected,
         Self::StreamsAreLimited,

@@ -46,10 +46,25 @@ enum Fault {
     NeedlessClosing,
     /// A large request to an idle member has needed more than one further round trip.
     IdleMemberIsSlow,
+    /// A member with more memory has refused what this one has served.
+    MoreMemoryRefused,
 }
 
-/// Runs one mix, and returns its first fault and its peak of memory.
+/// How many times the memory the larger members have.
+const LARGER_FACTORS: [u64; 2] = [2, 32];
+
+/// Runs one mix, and returns its first fault and its peak of memory. A mix that is served whole runs on larger members
+/// too.
 fn run(mix: Mix) -> (Option<Fault>, u64) {
+    let member = simulate(mix.clone());
+    let is_refused_by = |factor| simulate(mix.clone().with(|mix| mix.plan.limit *= factor)).has_refused.get();
+    if member.fault().is_none() && member.have_floods_ended.get() && !member.has_refused.get() {
+        member.check(!LARGER_FACTORS.into_iter().any(is_refused_by), Fault::MoreMemoryRefused);
+    }
+    (member.fault(), member.process.peak_bytes())
+}
+
+fn simulate(mix: Mix) -> Rc<Member> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let (runtime, tasks) = (runtime.expect("a runtime"), LocalSet::new());
     let member = Rc::new(Member::new(mix));
@@ -70,7 +85,7 @@ fn run(mix: Mix) -> (Option<Fault>, u64) {
     let budget = &member.budget;
     assert_eq!((budget.call_bytes(), budget.stream_bytes(), budget.granted(Pool::Log)), (0, 0, 0), "{:?}", member.mix);
     assert!(Pool::ALL.iter().all(|pool| budget.pool(*pool).by_class.iter().all(|bytes| bytes.load(Relaxed) == 0)));
-    (member.fault(), member.process.peak_bytes())
+    member
 }
 
 fn assert_no_fault(seeds: impl Iterator<Item = u64>) {

@@ -141,9 +141,10 @@ impl Budget {
             false => self.granted(pool),
         };
         let class_bytes_max = (HOLDING_PER_FREE_BYTE * self.free(pool)).max(self.room(pool) / FLOOR_PARTS as usize);
+        let held_bytes_max = if Rule::CallsWaitBelowCap.is_on() { CONNECTION_GRANTS_BYTES_MAX } else { usize::MAX };
         if !Rule::LargeCallsWait.is_on() {
             Verdict::Fits(class)
-        } else if held_bytes > class_bytes_max.clamp(small_bytes, CONNECTION_GRANTS_BYTES_MAX) {
+        } else if held_bytes > class_bytes_max.clamp(small_bytes, held_bytes_max) {
             Verdict::HoldsEnough
         } else if class_bytes > class_bytes_max {
             Verdict::ClassIsFull(class)

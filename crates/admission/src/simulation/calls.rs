@@ -59,6 +59,7 @@ impl Connection {
     pub(super) async fn open(member: &Rc<Member>, address: u8, round_trip: Duration, is_stalled: bool) -> Self {
         member.transfer(IDLE_CONNECTION_BYTES).await;
         while member.connections.get() >= member.budget.connections_max() {
+            member.has_refused.set(true);
             sleep(ACCEPT_INTERVAL).await;
         }
 

@@ -48,7 +48,7 @@ pub(super) async fn run(member: &Rc<Member>) {
             (0..flood.connections)
                 .for_each(|_| drop(connections.spawn_local(flood_from(Rc::clone(member), address, *flood))));
         }
-        timeout(FLOOD_TIME_MAX, connections.join_all()).await.ok();
+        member.have_floods_ended.set(timeout(FLOOD_TIME_MAX, connections.join_all()).await.is_ok());
     };
     tokio::select! {
         biased;
@@ -67,6 +67,7 @@ async fn flood_from(member: Rc<Member>, address: u8, flood: Flood) {
         let call_in_a_loop = async |_| {
             for _ in 0..flood.rounds {
                 let result = connection.call(flood.call).await;
+                member.has_refused.update(|has_refused| has_refused || result.is_err());
                 member.check(may_fail || result != Err(Failure::TooManyRequests), Fault::OrdinaryLoadFailed);
             }
         };
@@ -78,7 +79,10 @@ async fn flood_from(member: Rc<Member>, address: u8, flood: Flood) {
         };
         tokio::select! {
             biased;
-            _ = connection.account.until_closed() => member.check(!member.mix.is_orderly(), Fault::NeedlessClosing),
+            _ = connection.account.until_closed() => {
+                member.has_refused.set(true);
+                member.check(!member.mix.is_orderly(), Fault::NeedlessClosing);
+            }
             () = calls => return,
         }
     }

@@ -12,11 +12,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Fault;
 use super::mix::{MIB, Mix};
 use super::process::{Block, Process};
-use crate::parameters::SMALL_HOLDING_BYTES;
+use crate::parameters::{CONNECTION_GRANTS_BYTES_MAX, SMALL_HOLDING_BYTES};
 use crate::{Accounts, Alert, Budget, BufferCaps, Charge, FilesInMemory, Measurement, PeerLimits, StoreMemory};
 
 /// The limits and intervals of the server.
 const SORTS_PER_THREAD: usize = 4;
+const CAPS: BufferCaps = BufferCaps { connection_bytes: 2 * CONNECTION_GRANTS_BYTES_MAX, ..BufferCaps::NONE };
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 const MEASURING_PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -45,6 +46,9 @@ pub(super) struct Member {
     pub(super) disk_stall_end: Cell<Option<Instant>>,
     /// Whether NOSPACE is raised, so that entries add nothing when they are applied.
     has_alarm: Cell<bool>,
+    /// Whether a call of a flood has been rejected, or its connection was closed or not accepted.
+    pub(super) has_refused: Cell<bool>,
+    pub(super) have_floods_ended: Cell<bool>,
     fault: Cell<Option<Fault>>,
     failed: Notify,
 }
@@ -65,7 +69,7 @@ impl Member {
         let budget = Arc::new(Budget::new(mix.plan, StoreMemory::default(), mix.threads));
         Self {
             process: Process::new(&mix),
-            threads: (0..mix.threads).map(|thread| Accounts::new(&budget, thread, BufferCaps::NONE)).collect(),
+            threads: (0..mix.threads).map(|thread| Accounts::new(&budget, thread, CAPS)).collect(),
             sort_turns: (0..mix.threads).map(|_| Semaphore::new(SORTS_PER_THREAD)).collect(),
             budget,
             mix,
@@ -76,6 +80,8 @@ impl Member {
             appended: Notify::new(),
             disk_stall_end: Cell::default(),
             has_alarm: Cell::default(),
+            has_refused: Cell::default(),
+            have_floods_ended: Cell::default(),
             fault: Cell::default(),
             failed: Notify::new(),
         }

@@ -8,7 +8,7 @@ use crate::plan::MemoryPlan;
 
 pub(super) const MIB: u64 = 1 << 20;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Mix {
     pub(super) plan: MemoryPlan,
     pub(super) threads: usize,
@@ -20,7 +20,7 @@ pub(super) struct Mix {
     pub(super) floods: Vec<Flood>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Machine {
     /// What the process takes without keys and clients.
     pub(super) program_bytes: u64,

@@ -24,6 +24,7 @@ fn needed_for(rule: Rule) -> (Mix, Fault) {
     match rule {
         Rule::LargeCallsWait => (Mix::plain(LARGE_GET, 300, 1), NeedlessClosing),
         Rule::SizesAreSeparate => (Mix::plain(LARGE_PUT, 300, 1), SmallCallWaited),
+        Rule::CallsWaitBelowCap => (Mix::plain(LARGE_GET, 1, 3_000), MoreMemoryRefused),
         Rule::CallsTakeTurns => (
             Mix::plain(LARGE_GET, 60, 1).with(|mix| {
                 (mix.index_bytes, mix.machine.network_bytes_per_second) = (100 * MIB, 125 * MIB);
