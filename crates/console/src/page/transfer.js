@@ -153,7 +153,7 @@ function writer(changes, report) {
         `The import stopped at ${printable(changes[written].key)}. Written: ${integer(written)} of ${keyCount(changes.length)}${open}. ` +
         `${error instanceof Error ? error.message.replace(/\.?$/, ".") : ""} Choose the file again to see and import what is left.`;
       report(text, true);
-      throw new Error(text);
+      throw new Error(text, { cause: error });
     }
   };
 }
