@@ -108,6 +108,8 @@ enum Fault {
     CriticalExtension(String),
     #[error("invalid alternative name {}", shown(&String::from_utf8_lossy(.0)))]
     AlternativeName(Vec<u8>),
+    #[error("IPv4-mapped IPv6 address among the alternative names")]
+    MappedAddress,
     #[error("invalid name constraint")]
     NameConstraint,
     #[error("duplicate certificate policy")]
@@ -236,6 +238,7 @@ impl Certificate {
             }
             GeneralName::Email(bytes) if !bytes.is_ascii() => return Err(invalid(bytes)),
             GeneralName::Uri(bytes) if ascii(bytes).and_then(uri_host).is_none() => return Err(invalid(bytes)),
+            GeneralName::Ip(bytes) if is_mapped(bytes) => return Err(Fault::MappedAddress),
             GeneralName::Ip(bytes) => self.fields.ip_addresses.push(ip_address(bytes).ok_or_else(|| invalid(bytes))?),
             _ => {}
         }
@@ -281,11 +284,13 @@ pub(crate) fn ascii(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes).ok().filter(|text| text.is_ascii())
 }
 
-/// An IPv4 address in the form of IPv6 becomes the former.
 pub(crate) fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
-    let address =
-        <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
-    Some(address.ok()?.to_canonical())
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+/// Whether this is an IPv4 address in the form of IPv6. It would match a host, but evade the name constraints on IPv4.
+fn is_mapped(bytes: &[u8]) -> bool {
+    ip_address(bytes).is_some_and(|address| address != address.to_canonical())
 }
 
 fn check_identifier(id: &str) -> Result<(), Fault> {
@@ -297,10 +302,17 @@ fn check_identifier(id: &str) -> Result<(), Fault> {
 
 /// Checks all attributes of a name, and returns the last one with this identifier.
 fn last_attribute(name: &Name, id: &str) -> Result<String, Malformed> {
+    /// The tag of a string type that Go accepts, but does not read.
+    const UNIVERSAL_STRING: i32 = 28;
+
     let mut last = String::new();
     for attribute in &name.attributes {
         check_identifier(&attribute.id)
             .map_err(|fault| Malformed(format!("x509: {fault} in a subject or issuer: {REISSUE}")))?;
+        if attribute.tag == UNIVERSAL_STRING {
+            continue;
+        }
+
         let text = attribute_text(attribute.tag, &attribute.value).ok_or_else(|| {
             Malformed(format!(
                 "x509: invalid RDNSequence: {} in a certificate's subject or issuer has an unsupported string type, or \
@@ -324,7 +336,7 @@ fn is_valid_constraint(base: &GeneralName) -> bool {
         GeneralName::Uri(bytes) => ascii(bytes).is_some_and(|text| is_suffix(text) && text.parse::<IpAddr>().is_err()),
         GeneralName::Ip(bytes) if matches!(bytes.len(), 8 | 32) => {
             let mask = bytes[bytes.len() / 2..].iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1));
-            mask.is_sorted_by(|left, right| left >= right)
+            mask.is_sorted_by(|left, right| left >= right) && !is_mapped(&bytes[..bytes.len() / 2])
         }
         GeneralName::Ip(_) => false,
         GeneralName::Other => true,

@@ -13,8 +13,8 @@
 use std::net::IpAddr;
 
 use crate::aws_lc::x509::{GeneralName, NameConstraints};
+use crate::certificate::ascii;
 use crate::certificate::names::{is_domain, mailbox, uri_host};
-use crate::certificate::{ascii, ip_address};
 
 const DNS: &str = "dns";
 const URI: &str = "uri";
@@ -29,8 +29,6 @@ pub fn translate_names<'a>(
     if above.is_empty() {
         return Ok(Vec::new());
     }
-    let mut permitted = above.iter().flat_map(|constraints| &constraints.permitted);
-    let lists_addresses = permitted.any(|base| matches!(base, GeneralName::Ip(_)));
     let mut translated = Vec::new();
     for name in names {
         let result = match name {
@@ -41,11 +39,7 @@ pub fn translate_names<'a>(
                 ascii(bytes).and_then(uri_host).filter(is_name).and_then(|host| host_name(host, URI))
             }
             GeneralName::Email(bytes) => ascii(bytes).and_then(mailbox_name),
-            GeneralName::Ip(bytes) => {
-                // In Go, no range of IPv6 contains an IPv4 address in the form of IPv6.
-                let is_mapped = bytes.len() == 16 && ip_address(bytes).is_some_and(|address| address.is_ipv4());
-                (!is_mapped || !lists_addresses).then(|| name.clone())
-            }
+            GeneralName::Ip(_) => Some(name.clone()),
             GeneralName::Other => continue,
         };
         translated.push(result.ok_or(name)?);

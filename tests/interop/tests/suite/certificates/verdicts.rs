@@ -13,12 +13,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 
 /// Parts of the names of chains that only Go accepts. RFC 5280 forbids each of them.
-const REFUSED_HERE_ONLY: [&str; 3] = [
+const REFUSED_HERE_ONLY: [&str; 2] = [
     "any policy mapped",
     // An address with two `@`, below name constraints.
     "leaf has email:a@other.@shop.test",
-    // An IPv4 address in the form of IPv6.
-    "root excludes IP:::/64, leaf has IP:::ffff:10.0.0.1",
 ];
 
 /// The fields of `verdict` in the Go program; absent ones are empty.
