@@ -2,10 +2,11 @@
 //! group, that are refused, or that make the calls of a quiet client fail.
 //!
 //! A seed gives a cluster, its keys, its [`Conditions`], and [`MIXES_PER_SEED`] mixes. The last mix deletes everything,
-//! and the members are then killed and restarted in the same memory.
+//! and the members are then killed and restarted in the same memory. At last, many users of one role log in.
 
 mod conditions;
 mod control_group;
+mod fan_out;
 mod loads;
 
 use std::path::Path;
@@ -69,7 +70,8 @@ async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
     let groups = groups.collect::<Result<Vec<_>, _>>()?;
     let program = Program::new("m", server);
     let mut cluster = Cluster::prepare_all(&vec![&program; limits.len()], Vec::new());
-    let routes = conditions.apply(&mut cluster.members, &["--max-txn-ops=1000".to_owned()])?;
+    let routes =
+        conditions.apply(&mut cluster.members, &["--max-txn-ops=1000", "--bcrypt-cost=4"].map(str::to_owned))?;
     groups.iter().zip(&mut cluster.members).for_each(|(group, member)| group.confine(member, server));
     cluster.start_together()?;
 
@@ -95,9 +97,7 @@ async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
             }
         }
 
-        let mut members = cluster.members.iter_mut().enumerate();
-        if let Some((number, status)) = members.find_map(|(number, member)| Some((number, member.exit_status()?))) {
-            println!("  FINDING: member {number} has ended with {status}");
+        if has_lost_member(&mut cluster) {
             return Ok(found + 1);
         }
     }
@@ -107,7 +107,21 @@ async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
         println!("  FINDING: no restart: {}", error.lines().next().unwrap_or_default());
         return Ok(found + 1);
     }
-    Ok(found + try_mix(&cluster, &routes, keys, &[(Load::Recover, 0)]).await)
+    found += try_mix(&cluster, &routes, keys, &[(Load::Recover, 0)]).await;
+
+    // Authentication would shut out the other loads and the quiet client.
+    let users = if random.chance(50) { 50_000 } else { 1_000 };
+    if let Err(status) = fan_out::serve_users_of_one_role(cluster.members[0].url(), users).await {
+        println!("  FINDING: {users} users of one role got {:?}", status.message());
+        found += 1;
+    }
+    Ok(found + usize::from(has_lost_member(&mut cluster)))
+}
+
+fn has_lost_member(cluster: &mut Cluster) -> bool {
+    let mut members = cluster.members.iter_mut().enumerate();
+    let ended = members.find_map(|(number, member)| Some((number, member.exit_status()?)));
+    ended.inspect(|(number, status)| println!("  FINDING: member {number} has ended with {status}")).is_some()
 }
 
 /// A follower that none of these loads needs. A filling needs all members, because the smallest must stop it.

@@ -13,8 +13,10 @@ use kvorum_testkit::{Client, http, wait};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 
+use super::fan_out::FanOut;
+
 /// How long clients that do not read stay connected.
-const STALL_TIME: Duration = Duration::from_secs(3);
+pub const STALL_TIME: Duration = Duration::from_secs(3);
 
 /// How long a client of the fleet waits for its reply. After its connection was closed, it may not get another one.
 const FLEET_TIMEOUT: Duration = Duration::from_secs(30);
@@ -88,6 +90,7 @@ pub enum Load {
     Grants {
         connections: usize,
     },
+    FanOut(FanOut),
     DeleteAll {
         watchers: usize,
     },
@@ -103,7 +106,7 @@ impl Load {
     pub fn draw(random: &mut Random) -> Self {
         let connections = pick(random, &[1, 10, 300]);
         let is_stalled = random.chance(500);
-        match random.below(9) {
+        match random.below(12) {
             0 if connections == 300 && is_stalled => Self::Fleet { connections: pick(random, &[3_000, 6_000]) },
             0 if is_stalled => Self::Puts { connections: 10 * connections, calls: 5_000, bytes: 900 },
             0 | 1 => Self::Puts { connections, calls: 300, bytes: pick(random, &[5_000, 60_000, 300_000, 1_000_000]) },
@@ -115,7 +118,8 @@ impl Load {
             6 => Self::Sorts { connections: connections.min(20) },
             7 if is_stalled => Self::SmallReads { connections: 2_600, calls: 13_000 },
             7 => Self::SmallReads { connections, calls: 100_000 },
-            _ => Self::StalledWatches { connections },
+            8 => Self::StalledWatches { connections },
+            _ => Self::FanOut(FanOut::draw(random)),
         }
     }
 
@@ -156,6 +160,7 @@ impl Load {
                 let grant = async |one: &Client| one.lease().lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 0 }).await;
                 try_join_all(clients.iter().cycle().take(1_000).map(grant)).await.map(drop)
             }
+            Self::FanOut(fan_out) => fan_out.run(url).await,
             Self::DeleteAll { watchers } => {
                 let all = pb::DeleteRangeRequest { key: all_keys.key, range_end: all_keys.range_end, prev_kv: false };
                 let deleted = client.kv().delete_range(all).await?.into_inner();
@@ -270,14 +275,14 @@ async fn put_from_fleet(url: &str, connections: usize) -> Result<(), Status> {
 
 /// The number of calls whose connection has ended. Fails if the member has answered one with an error, unless the store
 /// is full.
-fn count_closed<T>(results: Vec<Result<T, Status>>) -> Result<usize, Status> {
+pub fn count_closed<T>(results: Vec<Result<T, Status>>) -> Result<usize, Status> {
     let failures = results.into_iter().filter_map(Result::err);
     let (closed, answered): (Vec<_>, Vec<_>) = failures.partition(|status| status.source().is_some());
     answered.into_iter().try_for_each(unless_full)?;
     Ok(closed.len())
 }
 
-fn connect(url: &str, connections: usize, is_stalled: bool) -> Vec<Channel> {
+pub fn connect(url: &str, connections: usize, is_stalled: bool) -> Vec<Channel> {
     let endpoint = Endpoint::from_shared(url.to_owned()).expect("a member's URL is valid");
     let endpoint = endpoint.initial_stream_window_size(is_stalled.then_some(0));
     (0..connections).map(|_| endpoint.connect_lazy()).collect()
