@@ -4,9 +4,9 @@
   <groupId>kvorum</groupId>
   <artifactId>tests-java</artifactId>
   <version>1</version>
-  <prerequisites>
-    <maven>3.10</maven>
-  </prerequisites>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>io.etcd</groupId>

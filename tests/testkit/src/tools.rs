@@ -343,6 +343,24 @@ pub fn python_with_clients() -> Result<PathBuf, String> {
     Ok(folder.join("bin/python"))
 }
 
+/// The folder into which Maven has copied the libraries of `tests/clients/java/pom.xml`.
+pub fn java_libraries() -> Result<PathBuf, String> {
+    let maven = program("mvn")?;
+    let folder = install_once("java", "pom.xml", |folder| {
+        std::fs::remove_dir_all(folder.join("target")).ok();
+        run(Command::new(maven).current_dir(folder).args(["--quiet", "--batch-mode", "dependency:copy-dependencies"]))
+    })?;
+    Ok(folder.join("target/dependency"))
+}
+
+/// Builds `tests/clients/dotnet/Sizes.cs`, and returns the file that `dotnet` runs.
+pub fn dotnet_program() -> Result<PathBuf, String> {
+    let mut build = Command::new(program("dotnet")?);
+    build.args(["build", "Sizes.cs", "--output=built", "--disable-build-servers"]);
+    build.env("DOTNET_CLI_TELEMETRY_OPTOUT", "1").env("DOTNET_SYSTEM_GLOBALIZATION_INVARIANT", "1");
+    Ok(install_once("dotnet", "Sizes.cs", |folder| run(build.current_dir(folder)))?.join("built/Sizes.dll"))
+}
+
 /// Copies the list of packages from `tests/clients/<name>` into a folder, and lets `install` work there, unless the
 /// folder has these packages already. Returns the folder.
 fn install_once(

@@ -1,6 +1,9 @@
 //! Clients that depend on how etcd divides its responses, under concurrent writers: each must see on the server under
 //! test what it sees on etcd. The scripts in `tests/clients` print that, and fail if an event does not arrive.
 
+mod proxies;
+mod sizes;
+
 use std::process::Command;
 
 use kvorum_testkit::process::Member;
