@@ -55,7 +55,7 @@ func newExpiringEvents(endpoints []string) (*expiringEvents, error) {
 	newEvent := func() runtime.Object { return &corev1.Event{} }
 	newList := func() runtime.Object { return &corev1.EventList{} }
 	resource := config.ForResource(corev1.Resource("events"))
-	opened, _, err := factory.Create(*resource, newEvent, newList, eventsPrefix)
+	opened, _, err := factory.Create(*resource, newEvent, newList, nil, eventsPrefix)
 	return &expiringEvents{
 		storage:      opened,
 		created:      map[string]time.Time{},

@@ -70,7 +70,7 @@ func startAPIServer(ctx context.Context, name string, endpoints []string, watchC
 	config := apiserver.Config{
 		GenericConfig: generic,
 		ExtraConfig: apiserver.ExtraConfig{
-			CRDRESTOptionsGetter: options.NewCRDRESTOptionsGetter(*etcd, nil, generic.StorageObjectCountTracker),
+			CRDRESTOptionsGetter: options.NewCRDRESTOptionsGetter(*etcd, nil, nil, generic.StorageObjectCountTracker),
 		},
 	}
 	server, err := config.Complete().New(genericapiserver.NewEmptyDelegate())
