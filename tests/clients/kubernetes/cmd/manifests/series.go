@@ -7,7 +7,6 @@ import (
 
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
@@ -19,7 +18,7 @@ import (
 func parseSeries(descriptions ...[]string) (storage.Queryable, error) {
 	all := map[string]storage.Series{}
 	for _, description := range slices.Concat(descriptions...) {
-		names, values, err := parser.ParseSeriesDesc(description)
+		names, values, err := queries.ParseSeriesDesc(description)
 		if err != nil {
 			return nil, err
 		}
@@ -70,6 +69,7 @@ type sample struct {
 }
 
 func (sample sample) T() int64                      { return sample.at.Milliseconds() }
+func (sample sample) ST() int64                     { return 0 }
 func (sample sample) F() float64                    { return sample.value }
 func (sample sample) H() *histogram.Histogram       { return nil }
 func (sample sample) FH() *histogram.FloatHistogram { return nil }
