@@ -11,6 +11,7 @@ use std::cell::Cell;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use libmimalloc_sys::{mi_collect, mi_malloc, mi_option_arena_purge_min_size, mi_option_set};
 use mimalloc::MiMalloc;
 
 /// Smaller allocations are the frequent ones, so they take a shortcut that does not look at [`RETURNS`].
@@ -24,17 +25,20 @@ thread_local! {
     static SEEN_RETURNS: Cell<usize> = const { Cell::new(0) };
 }
 
-// SAFETY: these are the declarations in `mimalloc.h`, and any thread may call them at any time.
-unsafe extern "C" {
-    safe fn mi_malloc(bytes: usize) -> *mut u8;
-    safe fn mi_collect(force: bool);
+/// Makes mimalloc return even one free page of the system. By default, it returns only whole huge pages, and the gaps
+/// after a burst of calls would exceed a small memory limit.
+pub fn return_small_gaps_too() {
+    const PAGE_KIB: std::ffi::c_long = 4;
+    // SAFETY: the call takes two numbers, and no other thread runs yet.
+    unsafe { mi_option_set(mi_option_arena_purge_min_size, PAGE_KIB) };
 }
 
 /// Returns the free pages to the system now, and asks all threads to release their empty ones for the next call. By
 /// itself, mimalloc does so only during later allocations, and an idle member makes too few.
 pub fn return_freed_memory() {
     RETURNS.fetch_add(1, Relaxed);
-    mi_collect(true);
+    // SAFETY: any thread may call this at any time.
+    unsafe { mi_collect(true) };
 }
 
 pub struct Heap;
@@ -44,7 +48,7 @@ unsafe impl GlobalAlloc for Heap {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if layout.size() < CHECKED_BYTES_MIN && layout.align() <= align_of::<usize>() {
-            return mi_malloc(layout.size());
+            return unsafe { mi_malloc(layout.size()) }.cast();
         }
         release_empty_pages_if_asked();
         unsafe { MiMalloc.alloc(layout) }
@@ -70,6 +74,7 @@ unsafe impl GlobalAlloc for Heap {
 fn release_empty_pages_if_asked() {
     let returns = RETURNS.load(Relaxed);
     if SEEN_RETURNS.replace(returns) != returns {
-        mi_collect(false);
+        // SAFETY: any thread may call this at any time.
+        unsafe { mi_collect(false) };
     }
 }

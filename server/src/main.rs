@@ -52,6 +52,7 @@ static BEFORE_MAIN: extern "C" fn() = {
 
 fn main() -> ExitCode {
     save_address_space();
+    heap::return_small_gaps_too();
     allocator::return_freed_memory_with(return_freed_memory);
     log::report_panics();
     let code = run_command();
