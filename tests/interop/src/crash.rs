@@ -181,8 +181,8 @@ impl ExpectedState {
         };
         let events = replay(&client.channel(), self.revision() + 1..=revision).await?;
         self.recorder.replayed(self.revision() + 1, events.clone());
-        let mut recorded = self.recorder.take();
-        checker::check(&mut recorded, self.recorder.keys(), Writers::OnlyRecorded)?;
+        let recorded = self.recorder.take();
+        checker::check(&recorded, self.recorder.keys(), Writers::OnlyRecorded)?;
         // A write in doubt that the restart has not executed must never be.
         self.recorder.begin_at(Model::at(revision, &kvs));
         self.history.append(&events)?;

@@ -223,9 +223,9 @@ pub fn run(programs: &Programs, round: &Round) -> Result<Report, Failure> {
     let recorder = Recorder::new(Interval::all(), Writers::OnlyRecorded);
     let judged = runtime.block_on(run_cluster(programs, round, &folder, &recorder));
     runtime.shutdown_background();
-    let mut history = recorder.take();
+    let history = recorder.take();
     let judged = judged.and_then(|(tally, leases)| {
-        checker::check(&mut history, recorder.keys(), Writers::OnlyRecorded)?;
+        checker::check(&history, recorder.keys(), Writers::OnlyRecorded)?;
         steady::check_leases(&history)?;
         Ok(Report::of(&history, tally, leases))
     });

@@ -7,6 +7,7 @@
 pub mod checker;
 pub mod clients;
 pub mod counts;
+mod jumps;
 pub mod login;
 pub mod recorder;
 pub mod requests;

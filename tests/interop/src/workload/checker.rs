@@ -9,6 +9,7 @@
 //! A history needs a watch of all its keys, during the run or after it. Without one, the search must guess which writes
 //! in doubt were executed: it is slow, and may end undecided.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use kvorum_history::{History, Interval, Operation, Outcome, Reply, Request, WatchMessage, Witness};
@@ -21,25 +22,28 @@ const TEXT_CHARACTERS_MAX: usize = 8_000;
 pub enum Writers {
     /// Every revision must come from a recorded request, or from the end of a lease.
     OnlyRecorded,
-    /// Programs that are not recorded write other keys.
+    /// Programs that are not recorded write other keys, and an operator may make the revisions jump.
     AlsoOthers,
 }
 
 /// Checks the history of clients that use `keys`, and returns the order of its writes.
-pub fn check(history: &mut History, keys: &Interval, writers: Writers) -> Result<Witness, String> {
-    let recorded = history.operations.len();
+pub fn check(history: &History, keys: &Interval, writers: Writers) -> Result<Witness, String> {
+    let mut history = Cow::Borrowed(history);
     if writers == Writers::AlsoOthers {
+        let history = history.to_mut();
+        super::jumps::close(history);
+
         // Each revision that no reply claims may be another program's. A put of the first key after `keys` stands for
         // it.
         let request = Request::Put { key: keys.range_end.clone(), value: "".into(), lease: 0 };
         let other = Operation { client: 0, call: 0, end: 0, request, outcome: Outcome::Unknown };
-        history.operations.resize(recorded + unclaimed_revisions(history), other);
+        let unclaimed = unclaimed_revisions(history);
+        history.operations.extend(std::iter::repeat_n(other, unclaimed));
     }
     let checked = history.check(0);
-    history.operations.truncate(recorded);
     let witness =
         checked.map_err(|violation| violation.to_string().chars().take(TEXT_CHARACTERS_MAX).collect::<String>())?;
-    check_ttls(history)?;
+    check_ttls(&history)?;
     Ok(witness)
 }
 

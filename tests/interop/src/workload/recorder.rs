@@ -188,8 +188,8 @@ impl Recorder {
     /// Checks the history, which must end with a read of all keys, and returns all violations. The next history begins
     /// with the result of that read, and with the writes that may still be executed.
     pub fn check(&self) -> Vec<String> {
-        let mut history = self.take();
-        let checked = checker::check(&mut history, &self.keys, self.writers);
+        let history = self.take();
+        let checked = checker::check(&history, &self.keys, self.writers);
         if let Some(Operation { outcome: Outcome::Done { revision, reply: Reply::Range { kvs } }, .. }) =
             history.operations.last()
         {
