@@ -111,6 +111,14 @@ impl World {
         let mut candidates: Vec<MemberId> = self.roster.ids().collect();
         // A member may stop before it has answered the call that removes it.
         candidates.retain(|id| !matches!(purpose, Purpose::Script) || *id != self.machines[machine].id);
+        // The server rejects a removal after which the quorum needs a member that has never run.
+        let has_never_run = |id: &MemberId| self.machine_of(*id).is_some_and(|blank| self.machines[blank].start == 0);
+        if self.roster.voters.len() <= 3
+            && let Some(blank) = self.blank_founder.filter(has_never_run).filter(|id| self.roster.voters.contains(id))
+        {
+            candidates.retain(|id| *id == blank || !self.roster.voters.contains(id));
+        }
+
         let Some(&id) = self.random.pick(&candidates) else { return Ok(false) };
         self.repairs.may_be_removed.insert(id);
         self.propose_change(machine, reconfiguration::remove_change(id), purpose)
