@@ -1,6 +1,7 @@
 //! `cargo xtask platforms`: checks the types for the other platforms. With `--run`, builds for Linux on arm64 and runs
-//! tests under qemu-user. The compiler, which `RUSTC` may name, needs the standard library of each target.
+//! tests under qemu-user. The compiler needs the standard library of each target.
 
+use std::path::Path;
 use std::process::Command;
 
 use crate::cargo::{cargo, succeed, target_folder, workspace_root};
@@ -50,6 +51,8 @@ pub fn run_on_arm64() -> Result<(), String> {
 
 fn for_target(subcommand: &str, target: &str, folder: &str) -> Result<Command, String> {
     let mut command = cargo(&[subcommand, "--locked", "--target", target]);
+    // Some libraries ship a toolchain file. rustup's `rustc` would obey it, unlike the one beside this cargo.
+    command.env("RUSTC", Path::new(env!("CARGO")).with_file_name("rustc"));
     command.env("CARGO_TARGET_DIR", target_folder()?.join(folder));
     Ok(command)
 }

@@ -17,6 +17,8 @@ use super::SharedTransport;
 use super::identity::CLUSTER_ID;
 use super::outbox::OutgoingStream;
 
+pub(crate) const NO_PEERS: &str = "this member has no peers; add the sender with `kvorumctl member add` first";
+
 /// The body of a response on the peer port: a short body that is complete, or a stream of raft messages that stays
 /// open.
 pub(crate) enum ResponseBody {

@@ -21,7 +21,7 @@ use super::framing::{EnvelopeDecoder, StreamKind, decode_message};
 use super::http_client::{collect, next_piece};
 use super::identity::{self, Dialect, EXTENSIONS, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
 use super::origin;
-use super::reply::{Reply, ResponseBody, TEXT, answer, failure, with_cluster_id, wrong_method};
+use super::reply::{NO_PEERS, Reply, ResponseBody, TEXT, answer, failure, with_cluster_id, wrong_method};
 use super::snapshot::ReceiveError;
 use super::{Arrival, DatabaseFormat, SharedTransport, answers, snapshot, timed};
 use crate::limits::{PEER_MESSAGE_BYTES_MAX, PEER_SNAPSHOT_MESSAGE_BYTES_MAX};
@@ -37,8 +37,6 @@ use kvorum_net::tls::IncomingTls;
 const STREAM_PREFIX: &str = "/raft/stream/";
 const BOLT_PATH: &str = DatabaseFormat::Bolt.path();
 const RECORDS_PATH: &str = DatabaseFormat::Records.path();
-
-pub(crate) const NO_PEERS: &str = "this member has no peers; add the sender with `kvorumctl member add` first";
 
 /// Why a raft message is refused. Each reason has a text for the response, which is etcd's text where etcd has one.
 pub(crate) enum DeliveryError {

@@ -4,6 +4,7 @@
 //! A seed gives a cluster, its keys, its [`Conditions`], and [`MIXES_PER_SEED`] mixes. The last mix deletes everything,
 //! and the members are then killed and restarted in the same memory. At last, many users of one role log in.
 
+mod calls;
 mod conditions;
 mod control_group;
 mod fan_out;
@@ -25,9 +26,10 @@ use rustix::process::Signal;
 use tokio::sync::oneshot;
 use tonic::Status;
 
+use self::calls::{pick, unless_full, watch_many_times};
 use self::conditions::{Conditions, Routes};
 use self::control_group::ControlGroup;
-use self::loads::{Keys, Load, pick, unless_full, watch_many_times};
+use self::loads::{Keys, Load};
 use crate::histogram::Histogram;
 use crate::load::runtime;
 

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
-use super::loads::pick;
+use super::calls::pick;
 use crate::tls::{self, Authority};
 
 /// What one direction of a relayed connection has in flight at most. Pieces of one HTTP/2 frame fill the

@@ -11,7 +11,7 @@ use kvorum_testkit::client::{key_range, put, put_all};
 use kvorum_testkit::{Client, wait};
 use tonic::{Request, Status, Streaming};
 
-use super::loads::{STALL_TIME, connect, count_closed, pick, watch_many_times};
+use super::calls::{STALL_TIME, connect, count_closed, pick, watch_many_times};
 
 /// What all receivers get together. It is more than a small member's memory.
 const DELIVERED_BYTES: usize = 400_000_000;

@@ -1,7 +1,6 @@
 //! The loads that the search for memory mixes. A full store may refuse writes; every other error is a finding.
 
 use std::cell::Cell;
-use std::error::Error;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -10,13 +9,11 @@ use kvorum_api::etcdserverpb as pb;
 use kvorum_base::random::{Random, mix};
 use kvorum_testkit::client::{key_range, put, watch_all};
 use kvorum_testkit::{Client, http, wait};
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Status, Streaming};
+use tonic::Status;
+use tonic::transport::Channel;
 
+use super::calls::{STALL_TIME, connect, count_closed, creation, pick, unless_full, watch_many_times};
 use super::fan_out::FanOut;
-
-/// How long clients that do not read stay connected.
-pub const STALL_TIME: Duration = Duration::from_secs(3);
 
 /// How long a client of the fleet waits for its reply. After its connection was closed, it may not get another one.
 const FLEET_TIMEOUT: Duration = Duration::from_secs(30);
@@ -176,15 +173,6 @@ impl Load {
     }
 }
 
-/// Passes on every error except that of a full store.
-pub fn unless_full(status: Status) -> Result<(), Status> {
-    if status.message() == EtcdError::NoSpace.text() { Ok(()) } else { Err(status) }
-}
-
-pub fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
-    *random.pick(choices).expect("there are choices")
-}
-
 async fn fill(client: &Client, urls: &[String], keys: Keys, percent: u32) -> Result<(), Status> {
     client.try_put(put("large", vec![b'v'; 1_000_000])).await?;
     client.try_put(put("quiet", vec![b'v'; 30_000])).await?;
@@ -273,21 +261,6 @@ async fn put_from_fleet(url: &str, connections: usize) -> Result<(), Status> {
     Ok(())
 }
 
-/// The number of calls whose connection has ended. Fails if the member has answered one with an error, unless the store
-/// is full.
-pub fn count_closed<T>(results: Vec<Result<T, Status>>) -> Result<usize, Status> {
-    let failures = results.into_iter().filter_map(Result::err);
-    let (closed, answered): (Vec<_>, Vec<_>) = failures.partition(|status| status.source().is_some());
-    answered.into_iter().try_for_each(unless_full)?;
-    Ok(closed.len())
-}
-
-pub fn connect(url: &str, connections: usize, is_stalled: bool) -> Vec<Channel> {
-    let endpoint = Endpoint::from_shared(url.to_owned()).expect("a member's URL is valid");
-    let endpoint = endpoint.initial_stream_window_size(is_stalled.then_some(0));
-    (0..connections).map(|_| endpoint.connect_lazy()).collect()
-}
-
 async fn read(channels: Vec<Channel>, calls: usize, request: pb::RangeRequest, is_stalled: bool) -> Result<(), Status> {
     let reads = try_join_all(channels.iter().cycle().take(calls).map(async |channel| {
         let mut client = pb::kv_client::KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
@@ -310,23 +283,6 @@ async fn watch_without_reading(url: &str, connections: usize, start_revision: i6
     Ok(())
 }
 
-/// Sends the same create request `count` times on a new Watch stream, and waits for as many responses. Returns the
-/// stream, and the number of watches that were accepted.
-pub async fn watch_many_times(
-    channel: Channel,
-    watch: pb::WatchCreateRequest,
-    count: usize,
-) -> Result<(Streaming<pb::WatchResponse>, usize), Status> {
-    let requests = tokio_stream::iter(std::iter::repeat_n(creation(watch), count));
-    let mut responses = pb::watch_client::WatchClient::new(channel).watch(requests).await?.into_inner();
-    let mut accepted = 0;
-    for _ in 0..count {
-        let response = responses.message().await?;
-        accepted += usize::from(response.is_some_and(|response| response.created && !response.canceled));
-    }
-    Ok((responses, accepted))
-}
-
 async fn leak_watches(url: &str, connections: usize) -> Result<(), Status> {
     let watch = pb::WatchCreateRequest { key: vec![b'w'; 2_000].into(), ..Default::default() };
     let leak = |channel| watch_many_times(channel, watch.clone(), 120_000 / connections);
@@ -338,10 +294,6 @@ async fn leak_watches(url: &str, connections: usize) -> Result<(), Status> {
         println!("    {closed} connections with leaked watches were closed");
     }
     Ok(())
-}
-
-fn creation(create: pb::WatchCreateRequest) -> pb::WatchRequest {
-    pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
 }
 
 async fn recover(client: &Client) -> Result<(), Status> {
