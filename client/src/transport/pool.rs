@@ -620,10 +620,11 @@ async fn keep_connected(connector: Connector, endpoint: Arc<Endpoint>, config: C
                     }
                     pool.choose_cluster();
                 }
+                let probe = || connection.probe_ticket_route();
                 tokio::select! {
                     biased;
                     () = connection.retired() => {}
-                    never = connection.tickets().keep_route_probed(|| connection.probe_ticket_route()) => match never {},
+                    never = connection.tickets().keep_route_probed(probe) => match never {},
                     opened = open_replacement(&connection, &endpoint, &config) => {
                         tracing::debug!(endpoint = %endpoint.name(), "a ping is overdue; replacing the connection");
                         replacement = Some(opened);

@@ -56,8 +56,8 @@ impl Backend for MemoryBackend {
         &self,
         action: &mut dyn FnMut(&dyn ReadTransaction) -> Result<(), BackendError>,
     ) -> Result<(), BackendError> {
-        // With this kind of lock, a reader does not queue behind a waiting commit. Queueing could deadlock, because this reader may
-        // hold a lock that another reader's `action` needs.
+        // With this kind of lock, a reader does not queue behind a waiting commit. Queueing could deadlock, because
+        // this reader may hold a lock that another reader's `action` needs.
         let records = self.records.read();
         action(&MemoryTransaction(&records))
     }

@@ -135,7 +135,8 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
                 end.truncate(end.len() - usize::from(has_newline));
                 // A unary call waits for the end of its request, which never comes. So it can only fail, in one piece.
                 let is_final = has_newline || !is_stream;
-                let kind = if std::mem::replace(&mut is_inside_message, !is_final) { Data::Continue } else { Data::Text };
+                let continues = std::mem::replace(&mut is_inside_message, !is_final);
+                let kind = if continues { Data::Continue } else { Data::Text };
                 if send_frame(socket.get_mut(), kind, is_final, piece).await.is_err() {
                     return;
                 }

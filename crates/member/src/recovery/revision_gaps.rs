@@ -14,7 +14,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 const NO_JUMP_TEXT: &str = "this restored cluster uses revisions a second time, because its first leader did not skip \
     them: that leader or its quorum runs etcd or an earlier release, or was restored with other flags. Watches that \
-    resume can miss events. Restart all clients, or restore every member again with --bump-revision and --mark-compacted";
+    resume can miss events. Restart all clients, or restore every member again with --bump-revision and \
+    --mark-compacted";
 
 /// Runs until the store has no gap that etcd could serve.
 pub async fn run(core: &Core) {
