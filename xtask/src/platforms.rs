@@ -34,7 +34,8 @@ pub fn check() -> Result<(), String> {
         let mut check = for_target("check", target, "platforms")?;
         // A declaration that only another platform uses is a mistake too.
         check.args(*packages).env("RUSTFLAGS", "-D warnings");
-        succeed(check.envs(["CC", "AR"].map(|tool| (format!("{tool}_{target}"), &stand_in))))
+        // The stand-in passes for MSVC, with which mimalloc is built as C++.
+        succeed(check.envs(["CC", "CXX", "AR"].map(|tool| (format!("{tool}_{target}"), &stand_in))))
     })
 }
 
