@@ -372,6 +372,20 @@ fn the_index_gets_what_connections_and_the_allocator_leave() {
 }
 
 #[test]
+fn with_any_memory_reads_wait_before_their_connection_is_full() {
+    let connection_bytes = 2 * crate::parameters::CONNECTION_GRANTS_BYTES_MAX;
+    for limit_mib in [256, 512, 2_048, 8_192, 262_144] {
+        let budget = Arc::new(Budget::new(MemoryPlan { limit: limit_mib << 20 }, StoreMemory::default(), 2));
+        let account = Accounts::new(&budget, 0, BufferCaps { connection_bytes, ..BufferCaps::NONE }).open(None);
+        let mut reads = Vec::new();
+        for number in 0..1_000 {
+            assert!(!account.is_full(), "read {number} is rejected with {limit_mib} MiB");
+            reads.push(account.grant(Pool::Memory, MIB));
+        }
+    }
+}
+
+#[test]
 fn the_log_takes_no_more_than_the_leader_and_the_process_can_hold() {
     let budget = budget();
     for (of_leader, anonymous_mib, room_mib) in [(None, 0, 4), (Some(16), 0, 4), (Some(2), 0, 2), (None, 233, 1)] {
