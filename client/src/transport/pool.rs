@@ -257,7 +257,7 @@ impl Member {
         self.connection.unary(head, message).await
     }
 
-    /// This member with a recent floor; `None` if it has failed to give one.
+    /// Fetches a new floor if this connection's is old. Returns the member, or `None` if the fetch fails.
     pub(crate) async fn with_recent_floor(self) -> Option<Self> {
         let has_floor = self.tickets().fetch_floor(self.connection.probe_ticket_route()).await;
         has_floor.then_some(self)

@@ -57,7 +57,7 @@ struct State {
     floor: Option<Floor>,
     /// When `floor` arrived, or when fetching a new one last failed.
     floor_at: Instant,
-    /// The shortest time that a probe has taken.
+    /// The round-trip time to the member: that of the fastest probe so far.
     round_trip: Option<Duration>,
     /// When a call is next to ask for a floor.
     ask_at: Instant,
@@ -120,7 +120,7 @@ impl Tickets {
         state.floor.is_some() && state.floor_at.elapsed() > age_max && *self.route.borrow() == Route::Open
     }
 
-    /// Replaces an old floor by means of `probe`. Returns false if no member has answered that.
+    /// Sends `probe` to get a new floor if the current one is old. Returns false if the probe fails.
     pub async fn fetch_floor(&self, probe: impl Future<Output = bool>) -> bool {
         let _turn = self.fetching.lock().await;
         !self.has_old_floor() || self.time_probe(probe).await

@@ -50,7 +50,7 @@ enum Fault {
     MoreMemoryRefused,
 }
 
-/// How many times the memory the larger members have.
+/// The factors by which the memory limit is raised to check that more memory refuses nothing.
 const LARGER_FACTORS: [u64; 2] = [2, 32];
 
 /// Runs one mix, and returns its first fault and its peak of memory. A mix that is served whole runs on larger members

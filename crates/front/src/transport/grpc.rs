@@ -337,7 +337,7 @@ impl StreamResponder {
             let capacity = poll_fn(|context| stream.poll_capacity(context)).await;
             let Some(Ok(capacity)) = capacity else { return false };
             let is_all = capacity >= unsent.len();
-            // An empty rest would keep the whole buffer alive.
+            // After `split_to`, even an empty `unsent` would keep the message's buffer allocated.
             let mut granted = if is_all { std::mem::take(unsent) } else { unsent.split_to(capacity) };
             while !granted.is_empty() {
                 let data = granted.split_to(boundaries.advance(&granted));

@@ -12,7 +12,7 @@ use tonic::{Status, Streaming};
 /// How long clients that do not read stay connected.
 pub const STALL_TIME: Duration = Duration::from_secs(3);
 
-/// Passes on every error except that of a full store.
+/// Treats "database space exceeded" as success, and returns any other error.
 pub fn unless_full(status: Status) -> Result<(), Status> {
     if status.message() == EtcdError::NoSpace.text() { Ok(()) } else { Err(status) }
 }

@@ -1,4 +1,4 @@
-//! Loads in which one small request sets off work for thousands of others.
+//! Fan-out: one write, revoked lease or proclamation reaches thousands of watchers or observers.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -21,17 +21,17 @@ const KEYS: usize = 10;
 
 const PERMISSIONS: usize = 1_000;
 
-/// How many users are added, or log in, at a time.
+/// The number of concurrent `UserAdd` or `Authenticate` calls.
 const USERS_AT_ONCE: usize = 64;
 
-/// Keeps the keys of loads apart that run at the same time.
+/// Numbers the key prefixes, so that concurrent loads use different keys.
 static RUNS: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone, Copy, Debug)]
 enum Cause {
     Write,
     EndedLease,
-    /// A leader's new value, for the observers of its election.
+    /// A `Proclaim` call, whose value goes to all observers of the election.
     Proclamation,
 }
 
@@ -87,7 +87,7 @@ impl FanOut {
         revoke().await
     }
 
-    /// Opens the streams, and returns those that were accepted, each with its number of receivers.
+    /// Opens Watch or Observe streams. Returns each accepted stream with its number of watchers or observers.
     async fn open<T>(
         self,
         url: &str,
