@@ -105,8 +105,9 @@ impl Chunks {
     pub fn post(url: &str, path: &str, body: &str) -> Self {
         let mut socket = TcpStream::connect(url.trim_start_matches("http://")).expect("the port is open");
         socket.set_read_timeout(Some(LONG)).expect("a socket has a timeout");
-        let request =
-            format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        // On a connection that stays open, etcd discards the requests that it has not read when its response begins.
+        let headers = format!("Host: localhost\r\nConnection: close\r\nContent-Length: {}", body.len());
+        let request = format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n{body}");
         socket.write_all(request.as_bytes()).expect("the request is sent");
         Self::of(BufReader::new(socket))
     }
