@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use crate::parameters::{
     CONNECTIONS_MIN, DANGER_PARTS, FLOOR_PARTS, GROWTH_BYTES_PER_MILLISECOND, LARGE_MESSAGE_BYTES_MIN,
-    LIMIT_BYTES_PER_THREAD, LOG_STAGES, MARGIN_PARTS, PROGRAM_BYTES, STAGE_BYTES_MAX, STAGE_BYTES_MIN, STAGE_PARTS,
+    LIMIT_BYTES_PER_THREAD, LOG_STAGES, MARGIN_PARTS, PROGRAM_BYTES, SMALL_HOLDING_BYTES, STAGE_BYTES_MAX,
+    STAGE_BYTES_MIN, STAGE_PARTS,
 };
 
 /// The sizes that follow from a memory limit alone. `docs/memory.md` has examples.
@@ -95,6 +96,12 @@ impl MemoryPlan {
         (2 * self.floor() / CONNECTIONS_MIN).clamp(LARGE_MESSAGE_BYTES_MIN as u64, STAGE_BYTES_MIN / 2) as u32
     }
 
+    /// What the kernel may keep for a client that reads nothing. No account counts that, so it is no more than a
+    /// connection may hold without waiting, in proportion to the limit.
+    pub fn unsent_bytes_max(self) -> u32 {
+        self.stream_window() / (LARGE_MESSAGE_BYTES_MIN / SMALL_HOLDING_BYTES) as u32
+    }
+
     /// How long a process that uses `used_bytes` may go unmeasured.
     pub fn measuring_pause(self, used_bytes: u64) -> Duration {
         let safe_bytes = self.danger().saturating_sub(used_bytes).max(self.limit - self.danger());
@@ -144,6 +151,7 @@ mod tests {
         assert_eq!(plans.map(|plan| plan.index_max(0) / MIB), [168, 384, 800, 3296]);
         assert_eq!(plans.map(MemoryPlan::threads_max), [2, 4, 8, 32]);
         assert_eq!(plans.map(|plan| plan.stream_window() >> 10), [64, 128, 256, 1024]);
+        assert_eq!(plans.map(|plan| plan.unsent_bytes_max() >> 10), [16, 32, 64, 256]);
     }
 
     #[test]

@@ -87,6 +87,25 @@ pub fn anonymous_bytes() -> Option<u64> {
     Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
+/// The kernel's buffers for the sockets of the process's cgroup. Only in cgroup v2 do they count towards the limit.
+pub struct SocketBuffers {
+    statistics: Option<PathBuf>,
+}
+
+impl SocketBuffers {
+    pub fn find() -> Self {
+        let group =
+            control_groups(Path::new("/"), "memory").into_iter().find(|group| group.join("memory.max").exists());
+        Self { statistics: group.map(|group| group.join("memory.stat")) }
+    }
+
+    /// `None` if the buffers do not count.
+    pub fn bytes(&self) -> Option<u64> {
+        let statistics = std::fs::read_to_string(self.statistics.as_ref()?).ok()?;
+        statistics.lines().find_map(|line| line.strip_prefix("sock "))?.parse().ok()
+    }
+}
+
 /// The memory that the system lets the process use; `u64::MAX` if that is unknown.
 fn found_limit_bytes() -> u64 {
     let heap_share = getrlimit(Resource::As).current.map(|bytes| bytes / kvorum_disk::lmdb::ADDRESS_SPACE_SHARES);

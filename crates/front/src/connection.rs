@@ -79,6 +79,7 @@ pub async fn serve(
     if listener::set_client_options(&stream, config.keepalive.timeout).is_err() {
         return;
     }
+    listener::limit_unsent_bytes(&stream, account.budget().plan().unsent_bytes_max());
     let remote = stream.peer_addr().ok().map(listener::canonical);
 
     let outages = &dispatcher.context.core.lifecycle.outages;

@@ -189,6 +189,15 @@ pub fn set_client_options(socket: &tokio::net::TcpStream, timeout: Duration) -> 
     set_options(socket, timeout, PROBE_INTERVAL_MAX)
 }
 
+/// Makes writes wait while the kernel has about `bytes` that it cannot send yet. By default, it takes megabytes for a
+/// client that reads nothing. Bytes on their way do not count, so a distant client is not slowed down.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub fn limit_unsent_bytes(socket: &tokio::net::TcpStream, bytes: u32) {
+    // A socket in the file system lacks this option, and has a small buffer anyway.
+    #[cfg(target_os = "linux")]
+    socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes).ok();
+}
+
 /// Like [`set_client_options`], for a connection between members, whether it was dialed or accepted. The system's
 /// timeout also ends a connection whose other side is alive but reads nothing, so it is never shorter than
 /// `write_timeout`.

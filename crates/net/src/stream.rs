@@ -31,6 +31,11 @@ impl Stream {
         self.socket().poll_peek(context, &mut ReadBuf::new(&mut [0])).map(drop)
     }
 
+    /// Makes the kernel free the unsent bytes when the stream is dropped. It would otherwise keep them for minutes.
+    pub fn reset_on_close(&self) {
+        self.socket().set_zero_linger().ok();
+    }
+
     fn socket(&self) -> &TcpStream {
         match self {
             Stream::Plain(socket) => socket,

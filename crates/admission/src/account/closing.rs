@@ -47,6 +47,7 @@ pub(super) struct Progress {
     /// An estimate of the highest number of concurrent calls that the connection has had.
     calls_peak: Cell<usize>,
     closing: Cell<Option<Closing>>,
+    is_closed: Cell<bool>,
     has_ended: Cell<bool>,
 }
 
@@ -126,6 +127,11 @@ impl Account {
         .await
     }
 
+    /// Whether [`Self::until_closed`] has completed, or will at once.
+    pub fn is_closed(&self) -> bool {
+        self.progress.is_closed.get()
+    }
+
     /// Records that the client has sent or read bytes.
     #[inline]
     pub fn record_moved(&self, bytes: usize) {
@@ -163,6 +169,7 @@ impl Account {
 
     fn close(&self, closing: Closing) {
         self.progress.closing.set(Some(closing));
+        self.progress.is_closed.set(true);
         self.wake_connection();
     }
 

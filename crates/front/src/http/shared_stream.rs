@@ -84,6 +84,14 @@ impl SharedStream {
     }
 }
 
+impl Drop for SharedStream {
+    fn drop(&mut self) {
+        if self.account.is_closed() {
+            self.stream.borrow().reset_on_close();
+        }
+    }
+}
+
 impl AsyncRead for SharedStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let stream = &mut *self.stream.borrow_mut();

@@ -117,6 +117,14 @@ impl SocketState {
     }
 }
 
+impl Drop for SocketState {
+    fn drop(&mut self) {
+        if self.account.is_closed() {
+            self.socket.stream.reset_on_close();
+        }
+    }
+}
+
 impl AsyncRead for GatheringSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let SocketState { socket, account, received_bytes, .. } = &mut *self.0.borrow_mut();

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use kvorum_admission::{Measurement, MemoryPlan, PeerLimits, Stranded};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_base::scheduling;
+use kvorum_config::memory::SocketBuffers;
 use kvorum_peer::Dialer;
 
 use super::files_in_memory::MemoryDirectories;
@@ -17,7 +18,7 @@ use crate::space::defragmentation::Defragmentation;
 /// The longest pause between two measurements, which also bring the metrics up to date.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The kernel's memory for one socket, which a cgroup counts too. 6,000 sockets were measured at 9.5 MiB.
+/// The kernel's memory for one socket without its buffers, which a cgroup counts too. 6,000 sockets were measured at 9.5 MiB.
 const SOCKET_BYTES: u64 = 2048;
 
 /// Runs until the member stops.
@@ -34,17 +35,18 @@ pub fn run(core: &Core, directories: &MemoryDirectories, defragmentation: &Defra
 async fn keep_measuring(core: &Core, directories: &MemoryDirectories) {
     let mut stranded = Stranded::default();
     let warnings = RepeatLimit::per_minute(1);
+    let buffers = SocketBuffers::find();
     loop {
         // The limit can change, as when a pod is resized. Reading it takes several files.
         let plan = core.config.store.memory_plan();
         let read_at = Instant::now();
         while read_at.elapsed() < MEASURING_INTERVAL {
-            let mut measured = measure(core, plan, directories);
+            let mut measured = measure(core, plan, directories, &buffers);
 
             // Cached values give way before any client does.
             let value_bytes_max = measured.value_bytes_max(plan).min(core.config.store.value_budget_bytes);
             if core.reader.set_value_budget(value_bytes_max) {
-                measured = measure(core, plan, directories);
+                measured = measure(core, plan, directories, &buffers);
             }
 
             update_budget(core, plan, measured, &mut stranded, &warnings);
@@ -54,7 +56,7 @@ async fn keep_measuring(core: &Core, directories: &MemoryDirectories) {
     }
 }
 
-fn measure(core: &Core, plan: MemoryPlan, directories: &MemoryDirectories) -> Measurement {
+fn measure(core: &Core, plan: MemoryPlan, directories: &MemoryDirectories, buffers: &SocketBuffers) -> Measurement {
     // This may wait for the index's lock, so it comes before the figures that change quickly.
     let store = core.store_memory();
     let files = directories.measure();
@@ -67,7 +69,7 @@ fn measure(core: &Core, plan: MemoryPlan, directories: &MemoryDirectories) -> Me
         stream_bytes: core.budget.stream_bytes() as u64,
         withheld_bytes: core.archive_buffer_bytes(),
         anonymous_bytes: anonymous.unwrap_or(0),
-        socket_bytes: connections * SOCKET_BYTES,
+        socket_bytes: connections * SOCKET_BYTES + buffers.bytes().unwrap_or(0),
         files,
         peers: PeerLimits {
             leader_log_window: core.leader_write_bytes_max(),

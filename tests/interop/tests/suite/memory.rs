@@ -7,6 +7,7 @@ mod fan_out;
 mod full_stores;
 mod json_watchers;
 mod raw_fleet;
+mod sockets;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
