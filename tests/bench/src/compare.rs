@@ -40,6 +40,8 @@ pub struct Options {
     search: Option<usize>,
     /// How many mixes of loads are tried on members with little memory, in place of the cases.
     memory_search: Option<usize>,
+    /// Beside how many floods a quiet client is compared, in place of the cases.
+    floods: Option<usize>,
     seed: u64,
 }
 
@@ -53,6 +55,10 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
     }
     if let Some(mixes) = options.memory_search {
         return search::memory::run(&options.programs[0].path, options.seed, mixes);
+    }
+    if let Some(floods) = options.floods {
+        let (etcd, kvorum) = (&options.programs[0].path, &options.programs[1].path);
+        return search::memory::floods::run(etcd, kvorum, options.seed, floods);
     }
 
     println!("{}", describe(&options));
@@ -167,6 +173,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
     let mut keys = None;
     let mut search = None;
     let mut memory_search = None;
+    let mut floods = None;
     let mut seed = 1;
     let mut before = None;
     let mut extras = Extras::default();
@@ -193,6 +200,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
             "--keys" => keys = Some(number(flag, value()?)?),
             "--search" => search = Some(number(flag, value()?)?),
             "--memory-search" => memory_search = Some(number(flag, value()?)?),
+            "--floods" => floods = Some(number(flag, value()?)?),
             "--seed" => seed = number(flag, value()?)?,
             "--others-max" => others_percent_max = number(flag, value()?)?,
             "--together" => together = true,
@@ -202,8 +210,8 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
         }
     }
     let keys = keys.unwrap_or(if search.is_some() { search::REVISIONS_DEFAULT } else { KEYS_DEFAULT });
-    if search.is_some() && etcd.is_none() {
-        return Err("--search needs --etcd PATH".to_owned());
+    if search.or(floods).is_some() && etcd.is_none() {
+        return Err("--search and --floods need --etcd PATH".to_owned());
     }
     if runs == 0 || keys == 0 || !(seconds > 0.0 && seconds.is_finite()) {
         return Err("--runs, --keys and --seconds must be above 0".to_owned());
@@ -240,6 +248,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
         others_share_max,
         search,
         memory_search,
+        floods,
         seed,
     })
 }

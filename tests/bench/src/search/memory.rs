@@ -8,6 +8,7 @@ mod calls;
 mod conditions;
 mod control_group;
 mod fan_out;
+pub mod floods;
 mod loads;
 
 use std::path::Path;
@@ -27,13 +28,15 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use self::calls::{pick, unless_full, watch_many_times};
-use self::conditions::{Conditions, Routes};
+use self::conditions::Conditions;
 use self::control_group::ControlGroup;
 use self::loads::{Keys, Load};
 use crate::histogram::Histogram;
 use crate::load::runtime;
 
 const MIXES_PER_SEED: usize = 5;
+
+const FLAGS: [&str; 2] = ["--max-txn-ops=1000", "--bcrypt-cost=4"];
 
 /// How often the quiet client calls, and the memory is measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -72,8 +75,7 @@ async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
     let groups = groups.collect::<Result<Vec<_>, _>>()?;
     let program = Program::new("m", server);
     let mut cluster = Cluster::prepare_all(&vec![&program; limits.len()], Vec::new());
-    let routes =
-        conditions.apply(&mut cluster.members, &["--max-txn-ops=1000", "--bcrypt-cost=4"].map(str::to_owned))?;
+    let routes = conditions.apply(&mut cluster.members, &FLAGS.map(str::to_owned))?;
     groups.iter().zip(&mut cluster.members).for_each(|(group, member)| group.confine(member, server));
     cluster.start_together()?;
 
@@ -91,11 +93,12 @@ async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
             println!("  member {paused} is paused");
             cluster.members[paused].signal(Signal::STOP);
         }
-        found += try_mix(&cluster, &routes, keys, &placed).await;
+        found += try_mix(&cluster, &routes.urls, keys, &placed).await.findings;
         if let Some(paused) = paused {
             cluster.members[paused].signal(Signal::CONT);
             if cluster.members[paused].is_running() {
-                found += try_mix(&cluster, &routes, keys, &[(Load::CatchUp { member: paused }, placed[0].1)]).await;
+                let catch_up = [(Load::CatchUp { member: paused }, placed[0].1)];
+                found += try_mix(&cluster, &routes.urls, keys, &catch_up).await.findings;
             }
         }
 
@@ -109,14 +112,16 @@ async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
         println!("  FINDING: no restart: {}", error.lines().next().unwrap_or_default());
         return Ok(found + 1);
     }
-    found += try_mix(&cluster, &routes, keys, &[(Load::Recover, 0)]).await;
+    found += try_mix(&cluster, &routes.urls, keys, &[(Load::Recover, 0)]).await.findings;
 
     // Authentication would shut out the other loads and the quiet client.
     let users = if random.chance(50) { 50_000 } else { 1_000 };
+    let began = Instant::now();
     if let Err(status) = fan_out::serve_users_of_one_role(cluster.members[0].url(), users).await {
         println!("  FINDING: {users} users of one role got {:?}", status.message());
         found += 1;
     }
+    println!("  {users} users of one role: {:.0?}", began.elapsed());
     Ok(found + usize::from(has_lost_member(&mut cluster)))
 }
 
@@ -133,8 +138,14 @@ async fn idle_follower(cluster: &Cluster, mix: &[(Load, usize)]) -> Option<usize
     (0..cluster.size()).find(|member| *member != leader && !is_needed(*member))
 }
 
-/// Runs loads, each at its member, beside a quiet client. Returns the number of findings.
-async fn try_mix(cluster: &Cluster, routes: &Routes, keys: Keys, mix: &[(Load, usize)]) -> usize {
+struct Outcome {
+    findings: usize,
+    /// The p99 latencies of the quiet client's reads and writes, unless one has failed.
+    quiet_latencies: Option<[Duration; 2]>,
+}
+
+/// Runs loads, each at its member, beside a quiet client. `routes` has the URL at which clients reach each member.
+async fn try_mix(cluster: &Cluster, routes: &[String], keys: Keys, mix: &[(Load, usize)]) -> Outcome {
     let began = Instant::now();
     let urls = cluster.urls();
     let is_over = Arc::new(AtomicBool::new(false));
@@ -142,14 +153,14 @@ async fn try_mix(cluster: &Cluster, routes: &Routes, keys: Keys, mix: &[(Load, u
     let loads = async {
         connected.await.ok();
         // A filling is no flood, and would only take longer from far away.
-        let urls_of = |load: &Load| if matches!(load, Load::Fill { .. }) { &urls } else { &routes.urls };
+        let urls_of = |load: &Load| if matches!(load, Load::Fill { .. }) { &urls[..] } else { routes };
         let results = join_all(mix.iter().map(|(load, member)| load.run(urls_of(load), *member, keys))).await;
         is_over.store(true, Ordering::Relaxed);
         results
     };
 
     // The quiet client has its own thread, so that the load generators do not add to its latency.
-    let quiet = call_quietly(routes.urls[mix[0].1].clone(), is_connected, Arc::clone(&is_over));
+    let quiet = call_quietly(routes[mix[0].1].clone(), is_connected, Arc::clone(&is_over));
     let quiet = tokio::task::spawn_blocking(|| runtime().map_err(Status::internal)?.block_on(quiet));
 
     let mut peaks = vec![0; urls.len()];
@@ -164,18 +175,21 @@ async fn try_mix(cluster: &Cluster, routes: &Routes, keys: Keys, mix: &[(Load, u
 
     let (results, quiet, ()) = tokio::join!(loads, quiet, measuring);
     println!("  {mix:?}: {:.0?}, up to {peaks:?} MiB", began.elapsed());
-    let quiet = quiet.expect("no panic").map(|[read, write]| {
+    let quiet = quiet.expect("no panic");
+    let quiet_latencies = quiet.as_ref().ok().copied();
+    if let Some([read, write]) = quiet_latencies {
         println!("    p99 of the quiet client: {read:.0?} to read, {write:.0?} to write");
-    });
+    }
 
     let names = mix.iter().map(|(load, _)| format!("{load:?}")).chain(["the quiet client".to_owned()]);
-    let failures =
-        names.zip(results.into_iter().chain([quiet])).filter_map(|(name, result)| Some((name, result.err()?)));
+    let failures = names
+        .zip(results.into_iter().chain([quiet.map(drop)]))
+        .filter_map(|(name, result)| Some((name, result.err()?)));
     let found = failures.inspect(|(name, status)| println!("  FINDING: {name} got {:?}", status.message())).count();
     if found > 0 {
         print_last_warnings(cluster);
     }
-    found
+    Outcome { findings: found, quiet_latencies }
 }
 
 fn print_last_warnings(cluster: &Cluster) {

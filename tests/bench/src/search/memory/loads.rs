@@ -39,6 +39,10 @@ pub enum Load {
     Fill {
         percent: u32,
     },
+    /// Adds about so many bytes of keys and values.
+    Store {
+        bytes: usize,
+    },
     Puts {
         connections: usize,
         calls: usize,
@@ -125,7 +129,11 @@ impl Load {
         let client = Client::new(url);
         let all_keys = pb::RangeRequest { range_end: "l".into(), ..key_range("k") };
         let result = match self {
-            Self::Fill { percent } => fill(&client, urls, keys, percent).await,
+            Self::Fill { percent } => {
+                let is_enough = |_| percent <= 100 && urls.iter().any(|url| index_percent(url) >= Some(percent.into()));
+                fill(&client, keys, percent, is_enough).await
+            }
+            Self::Store { bytes } => fill(&client, keys, 0, |added_bytes| added_bytes >= bytes).await,
             Self::Puts { connections, calls, bytes } => {
                 let clients = Vec::from_iter((0..connections).map(|_| Client::new(url)));
                 let request = put("overwritten", vec![b'v'; bytes]);
@@ -173,30 +181,35 @@ impl Load {
     }
 }
 
-async fn fill(client: &Client, urls: &[String], keys: Keys, percent: u32) -> Result<(), Status> {
+/// How much of its limit a member's index takes.
+fn index_percent(url: &str) -> Option<f64> {
+    let page = http::read_body(&mut http::try_begin(url, "GET", "/metrics", "").ok()?.1);
+    let metric = |name| http::metric_in(&page, name);
+    Some(100.0 * metric("kvorum_memory_index_bytes")? / metric("kvorum_memory_index_limit_bytes")?)
+}
+
+/// Adds keys until `is_enough` accepts the number of added bytes. Each `series` has other keys.
+async fn fill(client: &Client, keys: Keys, series: u32, is_enough: impl Fn(usize) -> bool) -> Result<(), Status> {
     client.try_put(put("large", vec![b'v'; 1_000_000])).await?;
     client.try_put(put("quiet", vec![b'v'; 30_000])).await?;
     client.try_put(put("small", vec![b'v'; 3_000])).await?;
     let grant = pb::LeaseGrantRequest { ttl: 3_600, id: 0 };
     let lease = if keys.has_lease { client.lease().lease_grant(grant).await?.into_inner().id } else { 0 };
 
-    let mut operations = (u64::from(percent) << 32..).map(|number| {
+    let mut operations = (u64::from(series) << 32..).map(|number| {
         let mut key = format!("k{:016x}", mix(number)).into_bytes();
         key.resize(keys.key_bytes, b'k');
         let put =
             pb::PutRequest { key: key.into(), value: vec![0; keys.value_bytes].into(), lease, ..Default::default() };
         pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
     });
-    let share = |url: &String| {
-        let page = http::read_body(&mut http::try_begin(url, "GET", "/metrics", "").ok()?.1);
-        let metric = |name| http::metric_in(&page, name);
-        Some(100.0 * metric("kvorum_memory_index_bytes")? / metric("kvorum_memory_index_limit_bytes")?)
-    };
 
     let batch = (400_000 / (keys.key_bytes + keys.value_bytes)).min(1_000);
-    while percent > 100 || urls.iter().all(|url| share(url) < Some(percent.into())) {
+    let mut added_bytes = 0;
+    while !is_enough(added_bytes) {
         let txns = [(); 8]
             .map(|()| pb::TxnRequest { success: operations.by_ref().take(batch).collect(), ..Default::default() });
+        added_bytes += txns.len() * batch * (keys.key_bytes + keys.value_bytes);
         try_join_all(txns.map(async |txn| client.kv().txn(txn).await)).await?;
     }
     Ok(())
