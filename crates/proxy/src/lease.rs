@@ -211,6 +211,7 @@ async fn exchange(
         tokio::select! {
             () = sleep_until(silent_since + *patience), if !waiting.leases.is_empty() => {
                 *patience *= 2;
+                receive.avoid_member();
                 return Err(Status::new(Code::Unavailable, "the member answers no renewal"));
             }
             request = requests.recv() => {
@@ -255,18 +256,89 @@ pub fn leave_namespace(namespace: &Bytes, reply: Bytes) -> Result<Bytes, Status>
 
 #[cfg(test)]
 mod tests {
+    use std::future::ready;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Context, Poll};
+
+    use kvorum_client::transport::{BoxFuture, CallHead, Failure, ReceiveHalf, SendHalf, Transport};
+
     use super::*;
+
+    /// A member that answers nothing. It counts how often it was to be avoided.
+    #[derive(Clone, Default)]
+    struct Frozen(Arc<AtomicUsize>);
+
+    type Halves = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>);
+
+    impl Transport for Frozen {
+        fn unary(&self, _: CallHead, _: Bytes) -> BoxFuture<'static, Result<Bytes, Failure>> {
+            Box::pin(std::future::pending())
+        }
+
+        fn stream(&self, _: CallHead) -> BoxFuture<'static, Result<Halves, Failure>> {
+            let halves: Halves = (Box::new(self.clone()), Box::new(self.clone()));
+            Box::pin(ready(Ok(halves)))
+        }
+
+        fn ready(&self) -> BoxFuture<'static, Result<(), Failure>> {
+            Box::pin(ready(Ok(())))
+        }
+
+        fn endpoints(&self) -> Vec<String> {
+            vec!["frozen:2379".to_owned()]
+        }
+
+        fn set_endpoints(&self, _: &[String]) -> Result<(), kvorum_client::Error> {
+            Ok(())
+        }
+    }
+
+    impl SendHalf for Frozen {
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn send(&mut self, _: Bytes) -> Result<(), Failure> {
+            Ok(())
+        }
+
+        fn close(&mut self) {}
+    }
+
+    impl ReceiveHalf for Frozen {
+        fn poll_receive(&mut self, _: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
+            Poll::Pending
+        }
+
+        fn avoid_member(&self) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn request(lease_id: i64, answers: &UnboundedSender<Answer>) -> Request {
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("there is a permit");
+        let permit = (permit, crate::unread::Unread::new(&Arc::default()).hold(0));
+        Request { lease_id, answers: answers.clone(), permit }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_stream_avoids_a_member_that_has_answered_no_renewal() {
+        let member = Frozen::default();
+        let connection = Connection::over(member.clone(), kvorum_client::Config::new(["frozen:2379"]));
+        let (_clients, mut requests) = mpsc::channel(1);
+        let (answers, _answered) = mpsc::unbounded_channel();
+        let (mut waiting, mut patience) = (Waiting::default(), KEEP_ALIVE_PATIENCE_MIN);
+        waiting.add(request(1, &answers));
+
+        let ended = exchange(&connection, &mut requests, &mut waiting, &mut patience).await;
+        assert_eq!(ended.map_err(|status| status.code), Err(Code::Unavailable));
+        assert_eq!(member.0.load(Ordering::Relaxed), 1);
+    }
 
     #[test]
     fn later_requests_share_the_next_renewal_and_those_of_clients_that_left_are_forgotten() {
-        let permits = Arc::new(Semaphore::new(10 * KEEP_ALIVE_QUEUE_MAX));
         let mut waiting = Waiting::default();
         let (answers, mut answered) = mpsc::unbounded_channel();
-        let request = |lease_id, answers: &UnboundedSender<Answer>| {
-            let permit = Arc::clone(&permits).try_acquire_owned().expect("there are enough permits");
-            let permit = (permit, crate::unread::Unread::new(&Arc::default()).hold(0));
-            Request { lease_id, answers: answers.clone(), permit }
-        };
         assert_eq!([(); 3].map(|()| waiting.add(request(1, &answers))), [true, false, false]);
         assert!(waiting.answer(1, &Ok("renewed".into())));
         assert!(!waiting.answer(1, &Ok("gone".into())));
