@@ -4,6 +4,9 @@
 //! The results equal those of etcd's interval trees. Adjacent permissions count as one interval, and a request for an
 //! empty range is permitted if its start key is.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
 use kvorum_api::authpb::Permission;
 use kvorum_api::authpb::permission::Type;
 use kvorum_api::ranges::compare_ends;
@@ -82,9 +85,13 @@ impl Intervals {
             compared();
             **begin <= *key
         });
-        let end = self.ends[after.checked_sub(1)?].as_deref().map_or(End::Never, End::Before);
+        let end = self.end(after.checked_sub(1)?);
         compared();
         (End::Before(key) < end).then_some(end)
+    }
+
+    fn end(&self, position: usize) -> End<'_> {
+        self.ends[position].as_deref().map_or(End::Never, End::Before)
     }
 }
 
@@ -95,16 +102,31 @@ pub(super) fn furthest_end<'a>(roles: impl Iterator<Item = &'a Intervals>, key: 
 
 /// Whether the roles together cover all these keys.
 pub(super) fn cover<'a>(mut roles: impl Iterator<Item = &'a Intervals> + Clone, keys: Keys<'_>) -> bool {
-    let (mut from, wanted) = match keys {
+    let (from, wanted) = match keys {
         Keys::One(key) => return roles.any(|intervals| intervals.end_around(key, || {}).is_some()),
         Keys::Range(key, end) => (key, end),
     };
-    loop {
-        match furthest_end(roles.clone(), from) {
-            Some(End::Before(end)) if End::Before(end) < wanted => from = end,
-            end => return end.is_some(),
-        }
+    let Some(mut covered) = furthest_end(roles.clone(), from) else { return false };
+    if covered >= wanted {
+        return true;
     }
+
+    // The range spans several roles. Their later intervals are visited in the order in which they begin.
+    let roles = Vec::from_iter(roles);
+    let interval = |role: usize, position: usize| {
+        let intervals: &Intervals = roles[role];
+        Some(Reverse((End::Before(intervals.begins.get(position)?), role, position)))
+    };
+    let first_later = |role| interval(role, roles[role].begins.partition_point(|begin| **begin <= *from));
+    let mut next = BinaryHeap::from_iter((0..roles.len()).filter_map(first_later));
+    while covered < wanted {
+        let Some(Reverse((_, role, position))) = next.pop().filter(|Reverse((begin, ..))| *begin <= covered) else {
+            return false;
+        };
+        covered = covered.max(roles[role].end(position));
+        next.extend(interval(role, position + 1));
+    }
+    true
 }
 
 /// The exclusive end of a permission's interval, borrowed from the permission.
@@ -247,6 +269,18 @@ mod tests {
         let few = most(10);
         let many = most(10_000);
         assert!(few >= 4 && many <= few + 11, "{few} comparisons for 10, {many} for 10,000");
+    }
+
+    #[test]
+    fn a_range_that_spans_many_roles_looks_each_of_them_up_at_most_twice() {
+        let key = |number| format!("{number:04}");
+        let roles = Vec::from_iter((0..1_000).rev().map(|number| readable(&[(&key(number), &key(number + 1))])));
+        for (end, is_permitted) in [(key(1_000), true), (key(1_001), false)] {
+            let lookups = std::cell::Cell::new(0);
+            let counted = roles.iter().inspect(|_| lookups.update(|count| count + 1));
+            assert_eq!(cover(counted, Keys::new(b"0000", end.as_bytes())), is_permitted);
+            assert!(lookups.get() <= 2 * roles.len(), "{lookups:?}");
+        }
     }
 
     fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
