@@ -101,6 +101,13 @@ fn some_mixes_have_no_fault() {
     assert_no_fault(0..20);
 }
 
+/// On a large member, these puts fit into a stream's first window, so no grant holds them back.
+#[test]
+fn more_memory_refuses_no_burst_of_puts() {
+    let mix = Mix::plain(mix::Call::Put { bytes: 900_000, growth: 0 }, 1, 1_500);
+    assert_eq!(run(mix).0, None);
+}
+
 /// Each of these has broken an earlier form of the rules.
 #[test]
 #[ignore = "long"]

@@ -373,12 +373,12 @@ fn the_index_gets_what_connections_and_the_allocator_leave() {
 
 #[test]
 fn with_any_memory_reads_wait_before_their_connection_is_full() {
-    let connection_bytes = 2 * crate::parameters::CONNECTION_GRANTS_BYTES_MAX;
+    let connection_bytes = crate::parameters::CONNECTION_BYTES_MAX;
     for limit_mib in [256, 512, 2_048, 8_192, 262_144] {
         let budget = Arc::new(Budget::new(MemoryPlan { limit: limit_mib << 20 }, StoreMemory::default(), 2));
         let account = Accounts::new(&budget, 0, BufferCaps { connection_bytes, ..BufferCaps::NONE }).open(None);
         let mut reads = Vec::new();
-        for number in 0..1_000 {
+        for number in 0..3_000 {
             assert!(!account.is_full(), "read {number} is rejected with {limit_mib} MiB");
             reads.push(account.grant(Pool::Memory, MIB));
         }

@@ -88,9 +88,7 @@ pub struct BufferLimits {
 impl Default for BufferLimits {
     fn default() -> Self {
         Self {
-            // One reply that is assembled in memory may take several hundred megabytes, and its connection has other
-            // calls.
-            connection_bytes: 2 * kvorum_admission::parameters::CONNECTION_GRANTS_BYTES_MAX,
+            connection_bytes: kvorum_admission::parameters::CONNECTION_BYTES_MAX,
             // The memory budget limits the total. A fixed cap would reject calls for which a smaller member waits.
             thread_bytes: usize::MAX,
             connection_bytes_floor: 4 * 1024 * 1024,

@@ -113,6 +113,15 @@ fn the_rest_of_a_large_request_takes_one_round_trip() {
 }
 
 #[test]
+fn a_client_whose_next_write_does_not_fit_into_the_window_gets_more() {
+    let member = small_member();
+    let mut sender = Sender::connect(&member);
+    sender.open(1, "KV/Put");
+    sender.send(&frame_of(&put("key", vec![7; 1_400_000]))[..NARROW_BYTES / 2 + 1]);
+    sender.until_updated(NARROW_BYTES);
+}
+
+#[test]
 fn a_stream_gets_its_window_back_after_a_large_message() {
     let member = small_member();
     let mut sender = Sender::connect(&member);

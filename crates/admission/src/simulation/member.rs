@@ -12,12 +12,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Fault;
 use super::mix::{MIB, Mix};
 use super::process::{Block, Process};
-use crate::parameters::{CONNECTION_GRANTS_BYTES_MAX, SMALL_HOLDING_BYTES};
+use crate::parameters::{CONNECTION_BYTES_MAX, SMALL_HOLDING_BYTES};
 use crate::{Accounts, Alert, Budget, BufferCaps, Charge, FilesInMemory, Measurement, PeerLimits, StoreMemory};
 
 /// The limits and intervals of the server.
 const SORTS_PER_THREAD: usize = 4;
-const CAPS: BufferCaps = BufferCaps { connection_bytes: 2 * CONNECTION_GRANTS_BYTES_MAX, ..BufferCaps::NONE };
+const CAPS: BufferCaps = BufferCaps { connection_bytes: CONNECTION_BYTES_MAX, ..BufferCaps::NONE };
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 const MEASURING_PAUSE_MAX: Duration = Duration::from_secs(1);
 

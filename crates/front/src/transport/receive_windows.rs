@@ -2,7 +2,7 @@
 //!
 //! A stream begins with a narrow window, so that a burst of large requests stays in its clients until memory is
 //! granted. But a put of 1.4 MB needs 22 round trips through a window of 64 KiB. So a stream is *widened*, once, when
-//! its call has read most of the first window and waits for more. A large request is read that far only with a grant.
+//! its call has read half of the first window and waits for more. A large request is read that far only with a grant.
 //!
 //! h2 can only change the windows of all streams together, by SETTINGS. That cannot be undone safely, because .NET and
 //! Go's `net/http` still send what they have deducted from the old window. And the JDK's client wakes only for a
@@ -19,13 +19,11 @@ use std::task::{Context, Poll};
 use bytes::{Buf, Bytes};
 use h2::StreamId;
 use h2::server::Connection;
+use kvorum_admission::parameters::CONNECTION_BYTES_MAX;
 use kvorum_admission::{Account, Charge, Purpose};
 use kvorum_net::bodies::{Bodies, Body};
 
 use crate::limits::{CONNECTION_WINDOW_BYTES, WIDENING_BYTES};
-
-/// Keeps the connection's window below HTTP/2's maximum of 2 GiB.
-const UNREAD_BYTES_MAX: usize = 1 << 30;
 
 /// Counting the unread requests visits every stream, so it is done once for so many received bytes. That is early
 /// enough to leave most of the connection's window to the calls that read.
@@ -94,9 +92,9 @@ impl WideningBody {
     #[inline]
     pub fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, h2::Error>>> {
         let polled = self.body.poll_data(context);
-        // A client may keep the last quarter of the narrowest window unused, because no full frame fits into it.
+        // A client that sends in units of any size has used at least half of the window when the next does not fit.
         if let (Poll::Pending, Some(windows)) = (&polled, &self.windows)
-            && let Some(stream) = self.body.stream_that_has_used(windows.account.stream_window as usize / 4 * 3)
+            && let Some(stream) = self.body.stream_that_has_used(windows.account.stream_window as usize / 2)
         {
             windows.due.borrow_mut().push(stream);
             windows.account.wake_connection();
@@ -140,7 +138,7 @@ impl ConnectionWindow {
             bodies.count_unread();
         }
 
-        let unread_bytes = bodies.unread_bytes().min(UNREAD_BYTES_MAX);
+        let unread_bytes = bodies.unread_bytes().min(CONNECTION_BYTES_MAX);
         if std::mem::replace(&mut self.added_bytes, unread_bytes) != unread_bytes {
             connection.set_target_window_size(CONNECTION_WINDOW_BYTES + unread_bytes as u32);
         }
