@@ -22,7 +22,7 @@ pub struct Measurement {
 /// The store's estimate of its own memory.
 #[derive(Clone, Copy, Default)]
 pub struct StoreMemory {
-    /// Keys, their revisions, and leases.
+    /// Keys, their revisions, leases, users and roles.
     pub index_bytes: u64,
     /// The part of `index_bytes` that any further compaction frees.
     pub lingering_bytes: u64,

@@ -21,6 +21,7 @@ use kvorum_member::storage::hashes::HashLimiter;
 use kvorum_telemetry::audit::Requester;
 use kvorum_telemetry::traces::CallTrace;
 
+use crate::limits::STREAM_BYTES;
 use crate::resources::Resources;
 use crate::sending_on;
 use crate::services::diagnostics::Diagnostics;
@@ -177,8 +178,8 @@ impl Dispatcher {
     fn dispatch(self: &Rc<Self>, call: Call, message: Bytes, respond: Responder) {
         match Route::of(call.method) {
             Route::Kv(method) => self.kv.begin(method, call, message, respond),
-            Route::Auth(method) => self.spawn_answer(call, respond, async move |this, call, _| {
-                auth::answer(&this.context.core, method, call, message).await
+            Route::Auth(method) => self.spawn_answer(call, respond, async move |this, call, account| {
+                auth::answer(&this.context.core, method, call, account, message).await
             }),
             Route::Task(method) => {
                 self.spawn_answer(call, respond, async move |this, call, account| {
@@ -354,6 +355,8 @@ impl Dispatcher {
 
         messages.count_in(&self.context.core.metrics, call.method);
         respond.set_meter(self.context.replies.begin_stream(call.method));
+        // An observer is admitted together with the watch that it makes for each leader.
+        respond.count_request(Purpose::Stream, if call.method == M::Observe { 2 * STREAM_BYTES } else { STREAM_BYTES });
         match Route::of(call.method) {
             Route::Watch(WatchMethod::Watch) => self.watch.begin(call, messages, respond, watches),
             Route::Stream(method) => {

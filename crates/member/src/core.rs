@@ -505,6 +505,12 @@ impl Core {
             && (self.budget.lasting_index_bytes() >= bytes_max || !self.is_all_compacted())
     }
 
+    /// Whether users and roles must not grow. They count towards the index, but a few always fit, so that an operator can
+    /// give somebody the right to clean up.
+    pub fn is_auth_full(&self) -> bool {
+        self.is_index_full() && self.reader.auth().memory_bytes() >= self.budget.plan().floor()
+    }
+
     /// Connects the member to its peers. Called once, before its threads start.
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
         self.update_learner_status(&self.machine());

@@ -6,6 +6,7 @@
 
 mod change;
 mod grants;
+mod memory;
 mod permissions;
 pub mod risks;
 
@@ -91,6 +92,8 @@ pub struct AuthState {
     roles: BTreeMap<Arc<str>, Arc<StoredRole>>,
     /// Has only the roles that are at risk. It is not replicated state.
     risks: BTreeMap<Arc<str>, Arc<Risks>>,
+    /// See [`Self::memory_bytes`].
+    bytes: usize,
 }
 
 #[derive(Clone)]
@@ -131,11 +134,10 @@ impl User {
 
 impl AuthState {
     pub(crate) fn restored(enabled: bool, revision: u64, users: Vec<authpb::User>, roles: Vec<Role>) -> Self {
-        let name = |bytes: &[u8]| -> Arc<str> { String::from_utf8_lossy(bytes).into() };
-        let users = users.into_iter().map(|user| (name(&user.name), User::new(user))).collect();
         let mut state = Self { enabled, revision, ..Self::default() };
         roles.into_iter().for_each(|role| state.put_role(role, Risks::default()));
-        Self { users, ..state }
+        users.into_iter().for_each(|user| state.put_user(user));
+        state
     }
 
     /// Sets the first auth revision, for a new cluster.
@@ -328,6 +330,16 @@ mod tests {
         let auth = AuthState::restored(true, 1, vec![user("a"), user("b")], vec![role]);
         let [a, b] = ["a", "b"].map(|name| auth.intervals(&auth.users[name], Access::Read).next().expect("a role"));
         assert!(std::ptr::eq(a, b));
+    }
+
+    #[test]
+    fn a_replaced_user_or_role_is_counted_once() {
+        let permission = authpb::Permission { key: vec![7; 1_000].into(), ..Default::default() };
+        let role = Role { name: "role".into(), key_permission: vec![permission] };
+        let user = authpb::User { name: "user".into(), roles: vec!["role".into()], ..Default::default() };
+        let bytes = |copies| AuthState::restored(true, 1, vec![user.clone(); copies], vec![role.clone(); copies]).bytes;
+        assert!(bytes(1) > 3_000);
+        assert_eq!([bytes(0), bytes(2)], [0, bytes(1)]);
     }
 
     #[test]

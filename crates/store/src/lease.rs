@@ -63,6 +63,8 @@ pub(crate) struct LeaseState {
     /// is still listed, but does not count: see [`Leases::cleared`]. Readers share the keys, so that none copies them
     /// under the lock.
     keys: BTreeMap<Arc<[u8]>, i64>,
+    /// The sum of the lengths of `keys`.
+    key_bytes: usize,
 }
 
 /// A key that an entry moves from one lease to another. Either id may be [`LeaseId::NONE`].
@@ -110,7 +112,7 @@ impl Leases {
     }
 
     pub(crate) fn insert(&mut self, id: LeaseId, info: LeaseInfo) {
-        self.by_id.insert(id, LeaseState { info, keys: BTreeMap::new() });
+        self.by_id.insert(id, LeaseState { info, keys: BTreeMap::new(), key_bytes: 0 });
     }
 
     /// Removes a lease. If it has more than `keys_max` keys, their memory is freed later, after
@@ -139,6 +141,11 @@ impl Leases {
     /// and after a bulk deletion until the next backend commit.
     pub(crate) fn key_count(&self, id: LeaseId) -> usize {
         self.by_id.get(&id).map_or(0, |lease| lease.keys.len())
+    }
+
+    /// The sum of the lengths of a lease's keys. It may be out of date as [`Self::key_count`] is.
+    pub(crate) fn key_bytes(&self, id: LeaseId) -> usize {
+        self.by_id.get(&id).map_or(0, |lease| lease.key_bytes)
     }
 
     pub(crate) fn has_unmerged_keys(&self, id: LeaseId) -> bool {
@@ -196,11 +203,8 @@ impl Leases {
 
     /// Removes a key that was deleted in bulk at `revision` from lease `id`, unless the key was attached again since.
     pub(crate) fn remove_deleted_key(&mut self, id: LeaseId, key: &[u8], revision: i64) {
-        if let Some(lease) = self.by_id.get_mut(&id)
-            && let Some((key, attached)) = lease.keys.remove_entry(key)
-            && attached >= revision
-        {
-            lease.keys.insert(key, attached);
+        if self.by_id.get(&id).and_then(|lease| lease.keys.get(key)).is_some_and(|attached| *attached < revision) {
+            self.detach(id, key);
         }
     }
 
@@ -224,13 +228,18 @@ impl Leases {
     /// Attaches a key to a lease. Returns false if there is no such lease.
     pub(crate) fn attach(&mut self, id: LeaseId, key: Arc<[u8]>, revision: i64) -> bool {
         let Some(lease) = self.by_id.get_mut(&id) else { return false };
-        lease.keys.insert(key, revision);
+        let key_bytes = key.len();
+        if lease.keys.insert(key, revision).is_none() {
+            lease.key_bytes += key_bytes;
+        }
         true
     }
 
     fn detach(&mut self, id: LeaseId, key: &[u8]) {
-        if let Some(lease) = self.by_id.get_mut(&id) {
-            lease.keys.remove(key);
+        if let Some(lease) = self.by_id.get_mut(&id)
+            && lease.keys.remove(key).is_some()
+        {
+            lease.key_bytes -= key.len();
         }
     }
 

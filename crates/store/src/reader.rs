@@ -399,6 +399,12 @@ impl Reader {
         (leases.keys(id).take(limit).cloned().collect(), leases.key_count(id))
     }
 
+    /// The memory of a list of a lease's keys.
+    pub fn lease_key_list_bytes(&self, id: LeaseId) -> usize {
+        let leases = self.shared.leases.read();
+        leases.key_bytes(id) + leases.key_count(id) * size_of::<bytes::Bytes>()
+    }
+
     /// The keys of locks and elections. With very many leases, only some of them.
     pub fn lock_keys(&self) -> Vec<lock_keys::LockKey> {
         lock_keys::lock_keys(&self.shared)

@@ -190,16 +190,15 @@ impl OutboxState {
         self.tail.extend_from_slice(rest);
     }
 
-    fn take_chunk(&mut self) -> Option<Bytes> {
+    fn take_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
         if self.chunks.is_empty() {
             self.close_tail(true);
         }
-        let chunk = match &mut self.chunks.front_mut()?.bytes {
-            long if long.len() > TAKEN_BYTES_MAX => {
-                Chunk { bytes: long.split_to(TAKEN_BYTES_MAX), messages: 0, events: 0, ends_message: false }
-            }
-            _ => self.pop_joined()?,
-        };
+        let mut chunk = self.pop_joined()?;
+        if chunk.bytes.len() > bytes_max {
+            let first = Chunk { bytes: chunk.bytes.split_to(bytes_max), ..Chunk::default() };
+            self.chunks.push_front(std::mem::replace(&mut chunk, first));
+        }
 
         self.bytes -= chunk.bytes.len();
         self.messages -= chunk.messages;
@@ -249,11 +248,11 @@ impl OutboxState {
         Some(Chunk { bytes: bytes.into(), ..joined })
     }
 
-    /// If a streamed response is next, encodes some of it.
-    fn poll_streamed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), HistoryFailure>> {
+    /// If a streamed response is next, encodes about `bytes_max` of it.
+    fn poll_streamed(&mut self, bytes_max: usize, context: &mut Context<'_>) -> Poll<Result<(), HistoryFailure>> {
         while self.chunks.front().is_some_and(|chunk| chunk.bytes.is_empty()) {
             let (left, frames) = self.streamed.front_mut().expect("an empty chunk stands for a streamed response");
-            let mut pieces = Pieces { is_scarce: self.shared.is_scarce(), ..Pieces::default() };
+            let mut pieces = Pieces { is_scarce: self.shared.is_scarce(), bytes_max, ..Pieces::default() };
             ready!(frames.poll_encode(&mut pieces, context))?;
             pieces.close_tail();
 
@@ -282,7 +281,7 @@ impl OutboxState {
 
         self.close_tail(true);
         self.waiting_stream = None;
-        while self.take_chunk().is_some() {}
+        while self.take_chunk(usize::MAX).is_some() {}
         self.tail = BytesMut::new();
     }
 }
@@ -536,6 +535,8 @@ pub(super) struct Pieces {
     pub(super) size: Size,
     /// Memory is scarce, so these pieces must not keep a large value allocated.
     pub(super) is_scarce: bool,
+    /// What the connection can take now. The rest would stay in memory until its client reads on.
+    pub(super) bytes_max: usize,
     chunks: Vec<Chunk>,
     tail: Vec<u8>,
 }
@@ -592,13 +593,14 @@ impl OutboxReceiver {
     }
 
     /// The next piece of the response body: one or more complete frames, or a part of a large frame. Returns `None`
-    /// once the `Outbox` was dropped and everything was taken.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+    /// once the `Outbox` was dropped and everything was taken. The piece has at most `bytes_max`.
+    pub fn poll_next(&mut self, bytes_max: usize, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        assert!(bytes_max > 0, "the connection can take something");
         let mut state = self.state.borrow_mut();
-        if ready!(state.poll_streamed(context)).is_err() {
+        if ready!(state.poll_streamed(bytes_max, context)).is_err() {
             state.discard();
         }
-        if let Some(bytes) = state.take_chunk() {
+        if let Some(bytes) = state.take_chunk(bytes_max.min(TAKEN_BYTES_MAX)) {
             return Poll::Ready(Some(bytes));
         }
         if state.producer_gone || state.receiver_gone {

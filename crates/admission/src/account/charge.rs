@@ -37,6 +37,12 @@ impl Account {
         }
     }
 
+    /// Takes the memory in which the member makes a reply of about `bytes`, at once or in the connection's turn.
+    pub async fn grant_for_work(self: &Rc<Self>, bytes: usize) -> Charge {
+        let _grant = self.grant(Pool::Memory, bytes).await;
+        self.charge(Purpose::Served, bytes)
+    }
+
     fn wait(self: &Rc<Self>, pool: Pool, bytes: usize) -> Wait {
         let ticket = Ticket::new(pool, bytes, self.caller, Arc::clone(&self.holdings[pool as usize]));
         self.budget().enqueue(&ticket);

@@ -1,9 +1,12 @@
 //! The Auth service: users, roles and logins. All requests except AuthStatus go through the log, even those that only
 //! read, as in etcd. Passwords are hashed and checked on other threads before anything is proposed.
 
+use std::rc::Rc;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use kvorum_admission::Account;
 use kvorum_api::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthStatusRequest, AuthenticateRequest, InternalAuthenticateRequest,
     InternalRaftRequest,
@@ -25,7 +28,13 @@ const NO_PASSWORD: &str = "auth: authentication failed, password was given for n
 const REQUIRED: &str = "authentication cannot be disabled, because this member runs with --require-auth";
 
 /// Answers a call of the Auth service.
-pub async fn answer(core: &Core, method: AuthMethod, call: &Call, message: Bytes) -> Result<Bytes, Status> {
+pub async fn answer(
+    core: &Core,
+    method: AuthMethod,
+    call: &Call,
+    account: &Rc<Account>,
+    message: Bytes,
+) -> Result<Bytes, Status> {
     use AuthMethod as M;
     macro_rules! request {
         ($field:ident) => {
@@ -54,12 +63,18 @@ pub async fn answer(core: &Core, method: AuthMethod, call: &Call, message: Bytes
     };
 
     check_names(&request)?;
+    if matches!(method, M::UserAdd | M::UserGrantRole | M::RoleAdd | M::RoleGrantPermission) && core.is_auth_full() {
+        return Err(EtcdError::NoSpace.into());
+    }
     if matches!(method, M::UserAdd | M::UserChangePassword) {
         hash_password(core, call, &mut request).await?;
     }
     if let Some(grant) = &request.auth_role_grant_permission {
         check_unambiguous(core, call, grant).await?;
     }
+
+    let reply_bytes = core.reader.auth().reply_bytes(&request);
+    let _held = account.grant_for_work(reply_bytes).await;
     let applied = core.propose_for(call.identity.as_ref(), None, request).await?;
     Ok(frame(core, &applied))
 }

@@ -31,7 +31,7 @@ pub async fn campaign(parts: &Parts<'_>, message: &Bytes, respond: &mut Responde
     let mut place = queue::join(parts, &request.name, lease, request.value.clone()).await?;
     let header = place.header;
     let leader = LeaderKey { name: request.name, key: place.key.clone(), rev: place.create_revision, lease };
-    if place.existing.as_ref().is_some_and(|existing| existing.value != request.value) {
+    if place.has_other_value {
         put_value(parts, &leader, request.value).await?;
     }
     if !queue::wait_for_turn(parts, &leader.name, &mut place, respond).await? {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum_admission::{Account, Pool, Purpose};
+use kvorum_admission::{Account, Pool};
 use kvorum_api::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -64,10 +64,8 @@ pub async fn time_to_live(
     message: Bytes,
 ) -> Result<Bytes, Status> {
     let request: LeaseTimeToLiveRequest = decode(&message)?;
-    let list_bytes = if request.keys { key_list_bytes(core, LeaseId(request.id)) } else { 0 };
-    let grant = account.grant(Pool::Memory, list_bytes).await;
-    let _held = account.charge(Purpose::Served, grant.bytes());
-    drop(grant);
+    let list_bytes = if request.keys { core.reader.lease_key_list_bytes(LeaseId(request.id)) } else { 0 };
+    let _held = account.grant_for_work(list_bytes).await;
 
     let began = core.now();
     let _turn = if list_bytes >= LONG_KEY_LIST_BYTES_MIN { Some(long_key_list_turn.lock().await) } else { None };
@@ -91,12 +89,6 @@ pub async fn time_to_live(
     let response = found.unwrap_or_else(missing);
     // The header is always this member's own, even if the leader supplied the answer.
     Ok(frame_of(&LeaseTimeToLiveResponse { header: core.current_header(), ..response }))
-}
-
-/// Estimates the size of a lease's keys from the first of them.
-fn key_list_bytes(core: &Core, id: LeaseId) -> usize {
-    let (first, count) = core.reader.first_lease_keys(id, 1);
-    first.first().map_or(0, |key| count * (key.len() + size_of::<Bytes>()))
 }
 
 /// Returns an error unless the caller may read all keys of the lease (CVE-2023-32082).

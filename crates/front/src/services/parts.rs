@@ -10,7 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{iter, pending};
-use kvorum_admission::{Account, Pool};
+use kvorum_admission::{Account, Pool, Purpose};
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, RangeRequest, RangeResponse,
@@ -23,7 +23,6 @@ use kvorum_watch::{OutboxReceiver, StreamEnd, serve_stream};
 use prost::Message;
 
 use super::watch::{StreamMemory, Watch};
-use crate::limits::STREAM_BYTES;
 use crate::thread::left_behind;
 use crate::transport::{Call, ReplyPart, Responder, Status};
 
@@ -63,7 +62,8 @@ impl<'a> Parts<'a> {
     }
 
     async fn run<R: Message + Default>(&self, method: GrpcMethod, request: &impl Message) -> Result<R, Status> {
-        let (respond, mut replies) = Responder::for_part(&self.account);
+        let (mut respond, mut replies) = Responder::for_part(&self.account);
+        respond.count_request(Purpose::Call, request.encoded_len());
         // The caller is identified again for each part, since a lock may take long.
         let call = Call { method, ..self.call.clone() };
         (self.begin)(call, request.encode_to_vec().into(), respond);
@@ -96,7 +96,7 @@ impl<'a> Parts<'a> {
         // The stream of requests stays open, and with it the watches.
         let requests = iter(requests).chain(pending());
         let hub = Rc::clone(&self.watch.hub);
-        let memory = StreamMemory::new(&self.account, STREAM_BYTES);
+        let memory = StreamMemory::new(&self.account, self.call.method);
         let service =
             Box::pin(serve_stream(hub, requests, outbox, memory, gate, Rc::default(), left_behind(self.core)));
         Events {
@@ -136,7 +136,7 @@ impl Events {
                     if grant.is_none() {
                         grant = Some(self.account.grant(Pool::Memory, self.receiver.queued_bytes()).await);
                     }
-                    poll_fn(|context| self.receiver.poll_next(context)).await
+                    poll_fn(|context| self.receiver.poll_next(usize::MAX, context)).await
                 };
                 let frames = tokio::select! {
                     frames = next => frames,

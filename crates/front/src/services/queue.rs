@@ -3,6 +3,7 @@
 //! exclude each other.
 
 use bytes::Bytes;
+use kvorum_admission::Purpose;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -26,8 +27,10 @@ pub struct Place {
     pub key: Bytes,
     pub create_revision: i64,
     pub header: Option<ResponseHeader>,
-    /// The key as it was, if it existed already: the same lease gets the same place.
-    pub existing: Option<KeyValue>,
+    /// Whether the key existed already: the same lease gets the same place.
+    pub has_existed: bool,
+    /// Whether the key has a value of an earlier call that differs from the caller's.
+    pub has_other_value: bool,
 }
 
 /// The range of a queue's keys: all that begin with its name and a slash, which `0` follows.
@@ -48,14 +51,15 @@ pub async fn lease(parts: &Parts<'_>, lease: i64) -> Result<i64, Status> {
 pub async fn join(parts: &Parts<'_>, name: &[u8], lease: i64, value: Bytes) -> Result<Place, Status> {
     let sign = if lease < 0 { "-" } else { "" };
     let key = Bytes::from([name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
-    let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
+    let put = PutRequest { key: key.clone(), value: value.clone(), lease, ..PutRequest::default() };
     let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
     let mut joined =
         parts.txn(&if_created_at(&key, 0, Request::RequestPut(put), Some(Request::RequestRange(get)))).await?;
     let existing = if joined.succeeded { None } else { first_key(&mut joined) };
     let joined_at = || joined.header.as_ref().map_or(0, |header| header.revision);
     let create_revision = existing.as_ref().map_or_else(joined_at, |existing| existing.create_revision);
-    Ok(Place { key, create_revision, header: joined.header, existing })
+    let has_other_value = existing.as_ref().is_some_and(|existing| existing.value != value);
+    Ok(Place { key, create_revision, header: joined.header, has_existed: existing.is_some(), has_other_value })
 }
 
 fn first_key(response: &mut TxnResponse) -> Option<KeyValue> {
@@ -89,6 +93,7 @@ pub async fn wait_for_turn(
     let lifecycle = &parts.core.lifecycle;
     let _delay = lifecycle.delay_stop();
     let mut leaving = lifecycle.watch_leaving();
+    let key_bytes = place.key.len();
     // Boxed, because the futures around it would each reserve its size.
     let waiting = Box::pin(async {
         tokio::select! {
@@ -97,6 +102,7 @@ pub async fn wait_for_turn(
             _ = leaving.wait_for(|is_leaving| *is_leaving) => Err(EtcdError::Stopped.into()),
         }
     });
+    let _held = respond.account().charge(Purpose::Call, size_of_val(&*waiting) + key_bytes);
     let waited = respond.unless_canceled(waiting).await.filter(|_| !respond.is_abandoned());
     let waited = waited.unwrap_or_else(|| Err(Status::canceled()));
     if waited.is_err() {
@@ -110,7 +116,7 @@ pub async fn wait_for_turn(
 /// have been told that it owns.
 fn give_up(name: &[u8], place: &Place) -> TxnRequest {
     let delete = delete_if_created_at(&place.key, place.create_revision);
-    if place.existing.is_none() {
+    if !place.has_existed {
         return delete;
     }
     let (key, range_end) = range_of(name);
@@ -125,22 +131,30 @@ fn give_up(name: &[u8], place: &Place) -> TxnRequest {
     TxnRequest { compare: vec![none_is_older], success: Vec::new(), failure }
 }
 
-async fn wait_until_first(parts: &Parts<'_>, name: &[u8], place: &mut Place) -> Result<bool, Status> {
+/// Reads the newest key that is older than `place`, without its value.
+fn newest_before(name: &[u8], place: &Place) -> RangeRequest {
     let (key, range_end) = range_of(name);
-    let newest_before = RangeRequest {
+    RangeRequest {
         key,
         range_end,
         limit: 1,
+        keys_only: true,
         sort_order: SortOrder::Descend.into(),
         sort_target: SortTarget::Create.into(),
         max_create_revision: place.create_revision - 1,
         ..RangeRequest::default()
-    };
+    }
+}
+
+async fn wait_until_first(parts: &Parts<'_>, name: &[u8], place: &mut Place) -> Result<bool, Status> {
     loop {
-        let found = parts.range(&newest_before).await?;
-        let Some(previous) = found.kvs.first() else { break };
-        let next_revision = found.header.map_or(0, |header| header.revision + 1);
-        let mut events = parts.watch(&[(&previous.key, b""), (&place.key, b"")], next_revision).await;
+        // Nothing counts the reply's memory, so it must not last through the wait.
+        let mut events = {
+            let found = parts.range(&newest_before(name, place)).await?;
+            let Some(previous) = found.kvs.first() else { break };
+            let next_revision = found.header.map_or(0, |header| header.revision + 1);
+            parts.watch(&[(&previous.key, b""), (&place.key, b"")], next_revision).await
+        };
         let deleted = loop {
             let event = events.next().await?;
             if event.r#type() == EventType::Delete {
@@ -152,7 +166,7 @@ async fn wait_until_first(parts: &Parts<'_>, name: &[u8], place: &mut Place) -> 
         }
     }
     // Even without a wait: the key may have been deleted together with those before it.
-    let own = parts.range(&RangeRequest { key: place.key.clone(), ..RangeRequest::default() }).await?;
+    let own = parts.range(&RangeRequest { key: place.key.clone(), keys_only: true, ..Default::default() }).await?;
     place.header = own.header;
     Ok(own.kvs.first().is_some_and(|own| own.create_revision == place.create_revision))
 }

@@ -9,19 +9,18 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
-use kvorum_admission::{Account, Charge, Pool, Purpose};
+use kvorum_admission::{Account, Charge, Purpose};
 use kvorum_api::etcdserverpb::WatchRequest;
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
-use kvorum_api::{Code, EtcdError};
+use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_auth::{Credentials, Identity};
 use kvorum_store::{Access, Caller};
 use kvorum_telemetry::activity::Load;
 use kvorum_watch::{OutboxReceiver, Retries, StreamEnd, WatchGate, WatchHub, WatcherMemory, reason, serve_stream};
 use tokio::sync::oneshot;
 
-use crate::limits::WATCH_REQUESTS_PER_TURN_MAX;
+use crate::limits::{STREAM_BYTES, WATCH_REQUESTS_PER_TURN_MAX};
 use crate::thread::{CallContext, interruption, left_behind, refusal_while_left_behind};
 use crate::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed};
 
@@ -119,18 +118,22 @@ impl Stream for Requests {
 pub(super) struct StreamMemory {
     watchers: Charge,
     unread_bytes: usize,
+    /// Whether the memory of the watchers was admitted with their call, so that none is rejected.
+    is_admitted: bool,
 }
 
 impl StreamMemory {
-    /// `bytes` are those of the stream itself, unless its call counts them.
-    pub(super) fn new(account: &Rc<Account>, bytes: usize) -> Box<Self> {
-        Box::new(Self { watchers: account.charge(Purpose::Stream, bytes), unread_bytes: 0 })
+    /// For the watchers of a Watch stream, or those that another call makes for itself.
+    pub(super) fn new(account: &Rc<Account>, method: GrpcMethod) -> Box<Self> {
+        // A stream was counted when it began.
+        let watchers = account.charge(Purpose::Stream, if method.is_streaming() { 0 } else { STREAM_BYTES });
+        Box::new(Self { watchers, unread_bytes: 0, is_admitted: method == GrpcMethod::Observe })
     }
 }
 
 impl WatcherMemory for StreamMemory {
     fn has_room(&self) -> bool {
-        self.watchers.account().has_room_for_streams()
+        self.is_admitted || self.watchers.account().has_room_for_streams()
     }
 
     fn add(&mut self, bytes: usize) {
@@ -160,7 +163,7 @@ pub struct Watch {
 impl Watch {
     /// Starts a Watch stream, which lasts until the client disconnects, or the member stops or is left behind.
     pub fn begin(self: &Rc<Self>, call: Call, messages: MessageReader, respond: Responder, streams: &WatchStreams) {
-        let memory = StreamMemory::new(respond.account(), 0);
+        let memory = StreamMemory::new(respond.account(), call.method);
         let Some(stream) = respond.stream_of(self.context.core.history_name()) else { return };
         let (outbox, receiver) = self.hub.outbox(call.client);
         let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
@@ -204,20 +207,19 @@ impl Watch {
     ) {
         // Responses must not restart its timer.
         let mut interrupted = pin!(interruption(&self.context.core, &call));
-        let account = stream.account().cloned();
         loop {
             let may_end = !receiver.is_inside_message();
             // One write can reach thousands of streams. Each takes its next piece only with a grant.
             let next = async {
-                let bytes = poll_fn(|context| receiver.poll_queued(context)).await;
-                let grant =
-                    OptionFuture::from(account.as_ref().map(|account| account.grant(Pool::Memory, bytes))).await;
-                (poll_fn(|context| receiver.poll_next(context)).await, grant)
+                let bytes = stream.unless_reset(poll_fn(|context| receiver.poll_queued(context))).await?;
+                let (bytes, grant) = stream.until_room(bytes).await?;
+                Some((stream.unless_reset(poll_fn(|context| receiver.poll_next(bytes, context))).await?, grant))
             };
-            let (frames, _grant) = tokio::select! {
+            let Some((frames, _grant)) = (tokio::select! {
                 next = next => next,
-                () = poll_fn(|context| stream.poll_reset(context)) => return,
                 status = &mut interrupted, if may_end => return stream.finish(Err(status)),
+            }) else {
+                return;
             };
             let Some(frames) = frames else { break };
             self.context.core.metrics.client_sent_bytes_total.add(frames.len() as u64);

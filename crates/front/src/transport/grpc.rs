@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes};
 use futures_core::Stream;
 use h2::SendStream;
 use http::{HeaderMap, HeaderValue};
-use kvorum_admission::{Account, Charge, Purpose};
+use kvorum_admission::{Account, Charge, Pool, Purpose};
 use kvorum_api::descriptors::Described;
 use kvorum_api::framing::head;
 use kvorum_api::tickets::FINAL_HEADER;
@@ -31,7 +31,7 @@ use super::payload::Payload;
 use super::receive_windows::WideningBody;
 use super::reply_channel::{ReplyReceiver, ReplySender, reply_channel};
 use super::stream_meter::StreamMeter;
-use crate::limits::{COUNTED_REQUEST_BYTES_MIN, STREAM_BYTES};
+use crate::limits::COUNTED_REQUEST_BYTES_MIN;
 
 pub use kvorum_api::framing::{HEAD_BYTES, frame_of};
 pub use kvorum_api::status::{MESSAGE_BYTES_MAX, Status};
@@ -174,10 +174,9 @@ impl Responder {
         }
     }
 
-    /// Counts the call as a stream, in the metrics and in the memory of its connection.
+    /// Counts the call as a stream in the metrics.
     pub fn set_meter(&mut self, meter: StreamMeter) {
         self.meter = Some(Box::new(meter));
-        self.count_request(Purpose::Stream, STREAM_BYTES);
     }
 
     /// Counts the memory of a request until it is answered. A call holds its request while it waits, for example for a
@@ -315,6 +314,32 @@ impl StreamResponder {
         if let StreamSink::Connection { account, .. } = &self.sink { Some(account) } else { None }
     }
 
+    /// Waits until up to `bytes` can be sent at once, and memory for them is granted. Returns how many, with the grant.
+    /// `None` once the client has disconnected.
+    ///
+    /// A stream never has a grant while it waits for its client, nor window while it waits for a grant. Either would be
+    /// missed by the other calls of its connection.
+    pub async fn until_room(&mut self, bytes: usize) -> Option<(usize, Option<Charge>)> {
+        let (StreamSink::Connection { stream, account, .. }, 1..) = (&mut self.sink, bytes) else {
+            return Some((usize::MAX, None));
+        };
+        loop {
+            let bytes = until_capacity(stream, bytes).await?.min(bytes);
+            if !account.has_room(Pool::Memory, bytes) {
+                stream.reserve_capacity(0);
+            }
+            let grant = tokio::select! {
+                biased;
+                grant = account.grant(Pool::Memory, bytes) => grant,
+                _ = poll_fn(|context| stream.poll_reset(context)) => return None,
+            };
+            stream.reserve_capacity(bytes);
+            if let capacity @ 1.. = stream.capacity() {
+                return Some((capacity, Some(grant)));
+            }
+        }
+    }
+
     /// Sends a message, subject to the client's flow control. Returns false once the client has disconnected.
     pub async fn send(&mut self, frame: Bytes) -> bool {
         self.send_messages(frame, 1).await
@@ -333,9 +358,7 @@ impl StreamResponder {
         debug_assert!(unsent.is_empty(), "only the status follows a send that was given up");
         *unsent = frames;
         while unsent.has_remaining() {
-            stream.reserve_capacity(unsent.len());
-            let capacity = poll_fn(|context| stream.poll_capacity(context)).await;
-            let Some(Ok(capacity)) = capacity else { return false };
+            let Some(capacity) = until_capacity(stream, unsent.len()).await else { return false };
             let is_all = capacity >= unsent.len();
             // After `split_to`, even an empty `unsent` would keep the message's buffer allocated.
             let mut granted = if is_all { std::mem::take(unsent) } else { unsent.split_to(capacity) };
@@ -393,12 +416,30 @@ impl StreamResponder {
         }
     }
 
+    /// Runs `work`; `None` if the client cancels the call first.
+    pub async fn unless_reset<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = poll_fn(|context| self.poll_reset(context)) => None,
+        }
+    }
+
     /// Completes when the client has canceled the call.
     pub fn poll_reset(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match &mut self.sink {
             StreamSink::Connection { stream, .. } => stream.poll_reset(context).map(drop),
             StreamSink::Member(sender) => sender.poll_canceled(context),
         }
+    }
+}
+
+/// Asks for `bytes` of the client's window, and waits until there is some. `None` once the client has disconnected.
+async fn until_capacity(stream: &mut SendStream<Payload>, bytes: usize) -> Option<usize> {
+    stream.reserve_capacity(bytes);
+    match stream.capacity() {
+        0 => poll_fn(|context| stream.poll_capacity(context)).await?.ok(),
+        capacity => Some(capacity),
     }
 }
 

@@ -14,6 +14,7 @@ use kvorum_api::etcdserverpb::{
     AuthUserRevokeRoleRequest, InternalAuthenticateRequest, InternalRaftRequest,
 };
 
+use super::memory::{role_bytes, user_bytes};
 use super::permissions::is_valid;
 use super::risks::Risks;
 use super::{AUTH_NAME_BYTES_MAX, AuthState, Caller, ROOT, Token, TokenChange, User, grants, has_no_password};
@@ -217,7 +218,7 @@ impl Writer {
         let name = name.clone();
         drop(state);
         self.set(Bucket::AuthUsers, name.as_bytes().into(), None);
-        self.change(|state| drop(state.users.remove(&name)));
+        self.change(|state| state.remove_user(&name));
         effects.tokens.push(TokenChange::Forgotten { user: name });
         Ok(())
     }
@@ -324,8 +325,7 @@ impl Writer {
             self.set(Bucket::AuthUsers, user.name[..].into(), Some(auth::user(user)));
         }
         self.change(|state| {
-            state.roles.remove(&name);
-            state.risks.remove(&name);
+            state.remove_role(&name);
             users.into_iter().for_each(|user| state.put_user(user));
         });
         Ok(())
@@ -366,18 +366,29 @@ impl Writer {
 }
 
 impl AuthState {
-    fn put_user(&mut self, user: authpb::User) {
-        let name = String::from_utf8_lossy(&user.name).into();
+    fn remove_user(&mut self, name: &str) {
+        self.bytes -= self.users.remove(name).map_or(0, |user| user_bytes(&user.record));
+    }
+
+    fn remove_role(&mut self, name: &str) {
+        self.bytes -= self.roles.remove(name).map_or(0, |role| role_bytes(&role.record));
+        self.risks.remove(name);
+    }
+
+    pub(super) fn put_user(&mut self, user: authpb::User) {
+        let name: Arc<str> = String::from_utf8_lossy(&user.name).into();
+        self.remove_user(&name);
+        self.bytes += user_bytes(&user);
         self.users.insert(name, User::new(user));
     }
 
     /// Adds or replaces a role. `risks` are those of the role before the change.
     pub(super) fn put_role(&mut self, role: Role, mut risks: Risks) {
         let name: Arc<str> = String::from_utf8_lossy(&role.name).into();
+        self.remove_role(&name);
+        self.bytes += role_bytes(&role);
         risks.update(&role.key_permission);
-        if risks.is_empty() {
-            self.risks.remove(&name);
-        } else {
+        if !risks.is_empty() {
             self.risks.insert(Arc::clone(&name), Arc::new(risks));
         }
         self.roles.insert(name, Arc::new(super::StoredRole { record: role, permissions: Default::default() }));

@@ -22,7 +22,7 @@ pub(crate) const LEASE_BYTES: u64 = 512;
 /// An estimate of the store's memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resident {
-    /// Keys, their revisions, and leases.
+    /// Keys, their revisions, leases, users and roles.
     pub index_bytes: u64,
     /// The part of `index_bytes` that any further compaction frees: as in etcd, a compaction keeps the deletions of its
     /// own revision.
@@ -33,9 +33,10 @@ pub struct Resident {
 impl Reader {
     pub fn resident(&self) -> Resident {
         let lease_bytes = self.lease_count() as u64 * LEASE_BYTES;
+        let auth_bytes = self.shared.auth().memory_bytes();
         let index = self.shared.index.read();
         Resident {
-            index_bytes: index.resident_bytes + lease_bytes,
+            index_bytes: index.resident_bytes + lease_bytes + auth_bytes,
             lingering_bytes: index.lingering_bytes,
             value_bytes: index.value_bytes(),
         }

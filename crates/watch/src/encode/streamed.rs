@@ -121,7 +121,8 @@ impl StreamedResponse {
 
         let event = EventRef::of(event, watch.wants_previous);
         let rest = event.field_length() - self.sent_of_event;
-        let length = if pieces.is_scarce { rest.min(PIECE_BYTES) } else { rest };
+        let room = pieces.bytes_max.saturating_sub(pieces.size.bytes).clamp(1, PIECE_BYTES);
+        let length = if pieces.is_scarce { rest.min(room) } else { rest };
         self.unsent_bytes = self.unsent_bytes.checked_sub(length).ok_or_else(|| self.revision.changed())?;
         event.write(&mut Excerpt { pieces, skipped: self.sent_of_event, length });
         self.sent_of_event = if length < rest { self.sent_of_event + length } else { 0 };
@@ -137,7 +138,7 @@ impl StreamedFrames for StreamedResponse {
     fn poll_encode(&mut self, pieces: &mut Pieces, context: &mut Context<'_>) -> Poll<Result<(), HistoryFailure>> {
         let slice = ready!(self.poll_slice(context))?;
         for event in &slice.events[self.next.event..] {
-            if pieces.size.bytes >= PIECE_BYTES || self.measured.fragments.is_empty() {
+            if pieces.size.bytes >= PIECE_BYTES.min(pieces.bytes_max) || self.measured.fragments.is_empty() {
                 return Poll::Ready(Ok(()));
             }
             if self.measured.watch.receives(event) {
