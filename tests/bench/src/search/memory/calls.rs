@@ -17,6 +17,10 @@ pub fn unless_full(status: Status) -> Result<(), Status> {
     if status.message() == EtcdError::NoSpace.text() { Ok(()) } else { Err(status) }
 }
 
+pub fn is_refusal(status: &Status) -> bool {
+    status.message() == EtcdError::RequestTooManyRequests.text()
+}
+
 pub fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
     *random.pick(choices).expect("there are choices")
 }

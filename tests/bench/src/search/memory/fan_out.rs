@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvorum_api::v3electionpb::{self as election, election_client::ElectionClient};
-use kvorum_api::{EtcdError, authpb, etcdserverpb as pb};
+use kvorum_api::{authpb, etcdserverpb as pb};
 use kvorum_base::random::Random;
 use kvorum_testkit::client::{key_range, put, put_all};
 use kvorum_testkit::{Client, wait};
 use tonic::{Request, Status, Streaming};
 
-use super::calls::{STALL_TIME, connect, count_closed, pick, watch_many_times};
+use super::calls::{STALL_TIME, connect, count_closed, is_refusal, pick, watch_many_times};
 
 /// What all receivers get together. It is more than a small member's memory.
 const DELIVERED_BYTES: usize = 400_000_000;
@@ -19,7 +19,10 @@ const DELIVERED_BYTES: usize = 400_000_000;
 /// The keys that one write puts, or one lease holds.
 const KEYS: usize = 10;
 
+const LEADER_VALUE_BYTES: usize = 1_000_000;
+
 const PERMISSIONS: usize = 1_000;
+const ROLE_READS: usize = 10_000;
 
 /// The number of concurrent `UserAdd` or `Authenticate` calls.
 const USERS_AT_ONCE: usize = 64;
@@ -102,7 +105,7 @@ impl FanOut {
         while let Some(Ok(result)) = opening.next().await {
             match result {
                 Ok(stream) => opened.push(stream),
-                Err(status) if status.message() == EtcdError::RequestTooManyRequests.text() => {}
+                Err(status) if is_refusal(&status) => {}
                 Err(status) => failed.push(Err::<(), _>(status)),
             }
         }
@@ -153,7 +156,31 @@ impl FanOut {
     }
 }
 
-/// Enables authentication. Each user logs in, and reads a key with the permissions of one large role.
+/// Candidates of one lease wait for a leader with a large value. They may be refused, or their connections closed.
+pub async fn campaign_behind_large_value(url: &str, connections: usize) -> Result<(), Status> {
+    let client = Client::new(url);
+    let name = format!("fan/{}", RUNS.fetch_add(1, Ordering::Relaxed));
+    let grant = async || client.lease().lease_grant(pb::LeaseGrantRequest { ttl: 3_600, id: 0 }).await;
+    let [leader, other] = [grant().await?, grant().await?].map(|granted| granted.into_inner().id);
+    let campaign = async |channel, lease, bytes| {
+        let request = election::CampaignRequest { name: name.clone().into(), lease, value: vec![0; bytes].into() };
+        ElectionClient::new(channel).campaign(request).await
+    };
+    campaign(client.channel(), leader, LEADER_VALUE_BYTES).await?;
+
+    let channels = connect(url, connections, false);
+    let candidates = channels.into_iter().cycle().take(DELIVERED_BYTES / LEADER_VALUE_BYTES);
+    let resign = async {
+        tokio::time::sleep(STALL_TIME).await;
+        client.lease().lease_revoke(pb::LeaseRevokeRequest { id: leader }).await
+    };
+    let (mut elected, resigned) = tokio::join!(join_all(candidates.map(|one| campaign(one, other, 1))), resign);
+    elected.retain(|result| !result.as_ref().is_err_and(is_refusal));
+    count_closed(elected).and(resigned.map(drop))
+}
+
+/// Enables authentication. Each user logs in, and reads a key with the permissions of one large role. Before that,
+/// thousands of calls read the role at once.
 pub async fn serve_users_of_one_role(url: &str, users: usize) -> Result<(), Status> {
     let client = Client::new(url);
     let add_user = async |name: String, role: &str| {
@@ -171,6 +198,9 @@ pub async fn serve_users_of_one_role(url: &str, users: usize) -> Result<(), Stat
         client.auth().role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: "staff".into(), perm }).await
     }))
     .await?;
+    let read_role = async |_| client.auth().role_get(pb::AuthRoleGetRequest { role: "staff".into() }).await.map(drop);
+    try_join_all((0..ROLE_READS).map(read_role)).await?;
+
     add_user("root".into(), "root").await?;
     names().try_for_each_concurrent(USERS_AT_ONCE, |name| add_user(name, "staff")).await?;
     client.auth().auth_enable(pb::AuthEnableRequest {}).await?;

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_base::random::{Random, mix};
 use kvorum_testkit::client::{key_range, put, watch_all};
@@ -12,8 +11,8 @@ use kvorum_testkit::{Client, http, wait};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::calls::{STALL_TIME, connect, count_closed, creation, pick, unless_full, watch_many_times};
-use super::fan_out::FanOut;
+use super::calls::{STALL_TIME, connect, count_closed, creation, is_refusal, pick, unless_full, watch_many_times};
+use super::fan_out::{FanOut, campaign_behind_large_value};
 
 /// How long a client of the fleet waits for its reply. After its connection was closed, it may not get another one.
 const FLEET_TIMEOUT: Duration = Duration::from_secs(30);
@@ -92,6 +91,9 @@ pub enum Load {
         connections: usize,
     },
     FanOut(FanOut),
+    Candidates {
+        connections: usize,
+    },
     DeleteAll {
         watchers: usize,
     },
@@ -114,6 +116,7 @@ impl Load {
             2 => Self::Reads { connections, calls: 300, is_stalled },
             3 => Self::Lists { connections: connections.min(100), is_stalled },
             4 => Self::LeakedWatches { connections },
+            5 if is_stalled => Self::Candidates { connections },
             5 => Self::Grants { connections },
             6 if is_stalled => Self::Flood { bytes: pick(random, &[10_000, 100_000]) },
             6 => Self::Sorts { connections: connections.min(20) },
@@ -166,6 +169,7 @@ impl Load {
                 try_join_all(clients.iter().cycle().take(1_000).map(grant)).await.map(drop)
             }
             Self::FanOut(fan_out) => fan_out.run(url).await,
+            Self::Candidates { connections } => campaign_behind_large_value(url, connections).await,
             Self::DeleteAll { watchers } => {
                 let all = pb::DeleteRangeRequest { key: all_keys.key, range_end: all_keys.range_end, prev_kv: false };
                 let deleted = client.kv().delete_range(all).await?.into_inner();
@@ -239,7 +243,6 @@ async fn flood(url: &str, bytes: usize) -> Result<(), Status> {
     };
     let mut ended = join_all((0..CLIENTS).map(put_in_a_loop)).await;
 
-    let is_refusal = |status: &Status| status.message() == EtcdError::RequestTooManyRequests.text();
     let refused = ended.extract_if(.., |result| result.as_ref().is_err_and(is_refusal)).count();
     let closed = count_closed(ended)?;
     println!("    of {CLIENTS} clients of the flood, {refused} were refused and {closed} closed");
