@@ -4,10 +4,10 @@ use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::InternalRaftRequest;
 use kvorum_api::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use kvorum_api::raftpb::{ConfChange, ConfState};
-use kvorum_cluster::reconfiguration;
+use kvorum_cluster::reconfiguration::{self, Connections};
 use kvorum_cluster::start_mark::has_published;
 use kvorum_replica::requests;
-use kvorum_store::{Caller, Member};
+use kvorum_store::{Caller, Member, Membership};
 
 use super::faults::Moment;
 use super::machine::Machine;
@@ -40,6 +40,14 @@ impl Roster {
 
     pub fn ids(&self) -> impl Iterator<Item = MemberId> {
         self.voters.iter().chain(&self.learners).copied()
+    }
+
+    fn to_membership(&self) -> Membership {
+        let member = |id| {
+            let name = super::initial_member(id).name;
+            (id, Member { id, name, is_learner: self.learners.contains(&id), ..Member::default() })
+        };
+        Membership { members: self.ids().map(member).collect(), ..Membership::default() }
     }
 }
 
@@ -111,12 +119,13 @@ impl World {
         let mut candidates: Vec<MemberId> = self.roster.ids().collect();
         // A member may stop before it has answered the call that removes it.
         candidates.retain(|id| !matches!(purpose, Purpose::Script) || *id != self.machines[machine].id);
-        // The server rejects a removal after which the quorum needs a member that has never run.
         let has_never_run = |id: &MemberId| self.machine_of(*id).is_some_and(|blank| self.machines[blank].start == 0);
-        if self.roster.voters.len() <= 3
-            && let Some(blank) = self.blank_founder.filter(has_never_run).filter(|id| self.roster.voters.contains(id))
-        {
-            candidates.retain(|id| *id == blank || !self.roster.voters.contains(id));
+        if let Some(blank) = self.blank_founder.filter(has_never_run).filter(|id| self.roster.voters.contains(id)) {
+            // The server's check, at a member that has long been connected to all but the founder that has never run.
+            let up_milliseconds = |id| (id != blank).then_some(u64::MAX);
+            let connections = Connections { own_id: self.machines[machine].id, up_milliseconds };
+            let membership = self.roster.to_membership();
+            candidates.retain(|id| reconfiguration::check_remove(&membership, *id, &connections).is_ok());
         }
 
         let Some(&id) = self.random.pick(&candidates) else { return Ok(false) };
