@@ -32,7 +32,9 @@ pub(super) fn misconfigurations(values: &mut Values, notices: &mut Vec<Notice>) 
     }
 
     for flag in flags::FLAGS.iter().filter(|flag| flag.is_guard() && values.is_given(flag)) {
-        found.extend(doubt(flag, values).map(|reason| Misconfiguration::of(flag.name, reason)));
+        let Some(reason) = doubt(flag, values) else { continue };
+        let stops_start = reason == Reason::Empty && needs_value(flag, values) && is_unprovided(flag, values);
+        found.push(Misconfiguration { stops_start, ..Misconfiguration::of(flag.name, reason) });
     }
     if found.iter().any(Misconfiguration::turns_archive_off) {
         values.replace_default(&flags::ARCHIVE, "");
@@ -58,15 +60,29 @@ fn is_missed(setting: &Setting, reason: &Reason, values: &Values) -> bool {
 /// Whether a missed setting asks for authentication, TLS or encryption, and nothing else provides it.
 fn leaves_unprotected(Setting { flag, source, .. }: &Setting, reason: &Reason, values: &Values) -> bool {
     // Scripts keep the files of their clients in names such as `ETCD_CA_FILE` and `ETCD_CERTS_DIR`.
-    let may_be_of_script = flag.kind == Kind::Text
-        && matches!(source, Source::Variable(name) if name.starts_with("ETCD_") && *name != variable_of(flag.name));
+    let is_foreign =
+        matches!(source, Source::Variable(name) if name.starts_with("ETCD_") && *name != variable_of(flag.name));
+    let may_be_of_script = flag.kind == Kind::Text && is_foreign;
     let is_asked_for = match reason {
-        // An empty value asks for nothing, and a later flag is how an operator takes a setting back.
-        Reason::Empty | Reason::OverriddenByFlag => false,
+        Reason::Empty => !is_foreign && needs_value(flag, values),
+        // A later flag is how an operator takes a setting back.
+        Reason::OverriddenByFlag => false,
         Reason::Repeated => *source != Source::Flag,
         _ => !may_be_of_script,
     };
-    is_asked_for && flag.is_protection() && values.is_default(flag) && !is_needless(flag, values)
+    is_asked_for && is_unprovided(flag, values)
+}
+
+/// Whether `flag` asks for its protection even with an empty value, which usually comes from a variable that was not
+/// set. etcd's own flags do not: its sample file and many templates list the unused ones with empty values.
+fn needs_value(flag: &Flag, values: &Values) -> bool {
+    flag.is_in(&[flags::REQUIRE_AUTH.flag, flags::ARCHIVE_RECIPIENT.flag])
+        || (flag.is(&flags::CERTS_DIR) && !certs_dir::has_other_tls(values))
+}
+
+/// Whether `flag` is a protection that the member would lack.
+fn is_unprovided(flag: &Flag, values: &Values) -> bool {
+    flag.is_protection() && values.is_default(flag) && !is_needless(flag, values)
 }
 
 /// Whether other flags give the protection of `flag`, or there is nothing that it could protect.
@@ -77,7 +93,11 @@ fn is_needless(flag: &Flag, values: &Values) -> bool {
     };
     let has_no_discovery =
         flag.is(&flags::DISCOVERY_INSECURE_TRANSPORT) && values.is_default(&flags::DISCOVERY_ENDPOINTS);
-    [CLIENT_FLAGS, PEER_FLAGS].iter().any(is_replaced) || lacking(flag, values).is_some() || has_no_discovery
+    let is_auth_decided = flag.is(&flags::ROOT_PASSWORD_FILE) && values.is_given(&flags::REQUIRE_AUTH.flag);
+    [CLIENT_FLAGS, PEER_FLAGS].iter().any(is_replaced)
+        || lacking(flag, values).is_some()
+        || has_no_discovery
+        || is_auth_decided
 }
 
 /// Whether `flag` names the authorities whose certificates a port with TLS would demand, and nothing else makes the

@@ -89,12 +89,12 @@ fn the_defaults_are_those_of_etcd() {
     assert_eq!(members[0].peer_urls, ["http://localhost:2380"]);
 }
 
-/// Every flag accepts its own default when that is given explicitly, except for an empty list of endpoints, as in etcd.
+/// Every flag accepts its own default when that is given explicitly, except for an empty list of endpoints, as in etcd,
+/// and an empty `--certs-dir`, which would leave the member without TLS.
 #[test]
 fn every_flag_is_accepted_at_its_default() {
-    for flag in
-        FLAGS.iter().filter(|flag| !matches!(flag.name, "version" | "listen-client-urls" | "discovery-endpoints"))
-    {
+    let exceptions = ["version", "listen-client-urls", "discovery-endpoints", "certs-dir"];
+    for flag in FLAGS.iter().filter(|flag| !exceptions.contains(&flag.name)) {
         let arguments = [format!("--{}={}", flag.name, flag.default)];
         let parsed = parse(&arguments, &[]);
         assert!(
@@ -481,8 +481,8 @@ fn special_values_mean_what_they_mean_in_etcd() {
 }
 
 #[test]
-fn tls_flags_without_a_port_with_tls_prevent_no_start() {
-    let line = "--auto-tls --client-cert-auth --client-crl-file a --peer-cert-allowed-cn b --peer-client-cert-file c";
+fn tls_flags_that_demand_no_certificate_prevent_no_start_on_loopback() {
+    let line = "--auto-tls --client-crl-file a --peer-cert-allowed-cn b --peer-client-cert-file c";
     let Ok(Command::Serve { notices, .. }) = parse(&words(line), &[]) else { panic!("etcd starts") };
     assert!(notices.iter().any(|notice| notice.message.starts_with("--client-crl-file has no effect")), "{notices:?}");
 }

@@ -1,6 +1,7 @@
 //! The TLS flags: converts them into options, refuses invalid combinations, and warns about questionable ones. Texts
 //! are etcd's where etcd has one. A combination that etcd accepts but does not enforce on a port with TLS is refused.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -101,6 +102,8 @@ struct Side<'a> {
     flags: TlsFlags,
     listen_flag: &'static str,
     urls: Vec<&'a Url>,
+    /// Whether a caller can write through these ports. The peer port of a member without peers takes no write.
+    takes_writes: bool,
 }
 
 impl Config {
@@ -114,6 +117,7 @@ impl Config {
                 flags: PEER_FLAGS,
                 listen_flag: flags::LISTEN_PEER_URLS.name,
                 urls: self.listen.listen_peer_urls.iter().collect(),
+                takes_writes: self.lists_several_members(),
             },
             Side {
                 options: &self.listen.client_tls,
@@ -128,8 +132,14 @@ impl Config {
                     .chain(&self.listen.listen_client_http_urls)
                     .chain(metrics)
                     .collect(),
+                takes_writes: true,
             },
         ]
+    }
+
+    fn lists_several_members(&self) -> bool {
+        let entries = self.cluster.initial_cluster.split(',').filter_map(|entry| entry.split_once('='));
+        BTreeSet::from_iter(entries.map(|(name, _)| name)).len() > 1
     }
 
     pub(super) fn validate_tls(&self) -> Result<(), ConfigError> {
@@ -246,7 +256,9 @@ impl Side<'_> {
         let flag = self.certificate_rule().or(demand).or(certificate).or(self.auto.then_some(side.auto_tls.name))?;
         // While a cluster changes to TLS, a member needs its certificate and authorities to call the others.
         let is_for_calling = self.prefix == "peer-" && !options.client_cert_auth && self.certificate_rule().is_none();
-        let stops_start = !is_for_calling && !self.urls.iter().all(|url| is_local(url));
+        // Local connections need no encryption, but a demand for certificates also keeps out this machine's users.
+        let is_exposed = !self.urls.iter().all(|url| is_local(url)) || (demand.is_some() && self.takes_writes);
+        let stops_start = is_exposed && !is_for_calling;
         Some(Misconfiguration { stops_start, ..Misconfiguration::of(flag, Reason::NoTls(self.listen_flag)) })
     }
 

@@ -691,7 +691,8 @@ fn ignored_tls_flags_cause_warnings() {
             "scheme is http or unix while key and cert files are present; ignoring key and cert files",
         ),
         (
-            "--client-cert-auth",
+            "--client-cert-auth --cert-file a --key-file b --advertise-client-urls https://localhost:1 \
+             --listen-client-urls https://localhost:1,http://localhost:2",
             "scheme is http or unix while --client-cert-auth is enabled; ignoring client cert auth for this URL",
         ),
         (

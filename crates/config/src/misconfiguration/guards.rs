@@ -98,6 +98,7 @@ const GUARDS: &[Guard] = {
 /// The flags for authentication, TLS and encryption. A member does not start if one of them was given and is missing.
 const PROTECTIONS: &[Flag] = &[
     flags::REQUIRE_AUTH.flag,
+    flags::ROOT_PASSWORD_FILE.flag,
     flags::CERTS_DIR.flag,
     flags::ARCHIVE_RECIPIENT.flag,
     flags::AUTO_TLS.flag,

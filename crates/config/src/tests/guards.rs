@@ -268,6 +268,7 @@ fn an_unusable_setting_beside_a_file_stops_the_start_as_it_does_without_one() {
 #[test]
 fn no_member_starts_without_a_protection_that_was_asked_for() {
     let open = "--advertise-client-urls=http://a:1 --listen-client-urls=http://0.0.0.0:1";
+    let secure = "listen-client-urls: https://localhost:1\nclient-transport-security";
     let none = ("A", "");
     for (line, variable, file) in [
         ("--require-auth", none, "require-auth: false"),
@@ -286,6 +287,15 @@ fn no_member_starts_without_a_protection_that_was_asked_for() {
         (&format!("{open} --auto-tls"), none, ""),
         (&format!("{open} --cert-file=c --key-file=k --client-cert-auth"), none, ""),
         ("--listen-peer-urls=http://0.0.0.0:2 --peer-client-cert-auth", none, ""),
+        ("--client-cert-auth", none, ""),
+        ("--cert-file=c --key-file=k --trusted-ca-file=a", none, ""),
+        ("--peer-client-cert-auth --initial-cluster=default=http://localhost:2380,m=http://localhost:2", none, ""),
+        ("--certs-dir=", none, ""),
+        ("", ("KVORUM_CERTS_DIR", ""), ""),
+        ("", ("KVORUM_REQUIRE_AUTH", ""), ""),
+        ("", none, "require-auth:"),
+        ("--archive=/a", ("KVORUM_ARCHIVE_RECIPIENT", ""), ""),
+        ("", ("KVORUM_ROOT_PASSWORD", "x"), ""),
     ] {
         assert!(outcome(line, &[variable], file).0.is_none(), "{line} {variable:?} {file}");
     }
@@ -293,10 +303,17 @@ fn no_member_starts_without_a_protection_that_was_asked_for() {
     for (line, variable, file) in [
         ("--require-auth=false", ("KVORUM_REQUIRE_AUTH", "true"), ""),
         ("--cert-file=other --auto-tls", none, "client-transport-security: {cert-file: c, key-file: k}"),
-        ("--client-cert-auth", none, "client-transport-security: {trusted-ca-file: a}"),
+        ("--client-cert-auth", none, &format!("{secure}: {{cert-file: c, key-file: k, trusted-ca-file: a}}")),
         ("", ("ETCD_CA_FILE", "for a script"), ""),
         ("", ("ETCD_ARCHIVE_RECIPIENTS", "age1"), ""),
         ("--listen-peer-urls=http://0.0.0.0:2 --peer-cert-file=c --peer-key-file=k", none, ""),
+        ("--cert-file=c --key-file=k", none, ""),
+        ("--peer-client-cert-auth", none, ""),
+        ("--certs-dir= --auto-tls", none, ""),
+        ("--auto-tls --trusted-ca-file=", none, ""),
+        ("", ("ETCD_CERTS_DIR", ""), ""),
+        ("", ("ETCD_ROOT_PASSWORD", "for a script that enables authentication"), ""),
+        ("--require-auth=false", ("KVORUM_ROOT_PASSWORD", "x"), ""),
     ] {
         let (config, found) = outcome(line, &[variable], file);
         assert!(config.is_some() && !found.is_empty(), "{line} {variable:?} {file}");
@@ -314,7 +331,7 @@ fn what_is_plainly_not_meant_is_reported() {
         (&format!("{tls} --trusted-ca-file="), "", "--trusted-ca-file is empty"),
         ("--archive-recipient=age1", "", "no effect without --archive"),
         ("--audit-log-failure=refuse-writes", "", "no effect without --audit-log"),
-        ("--client-cert-auth", "", "write https:// in --listen-client-urls"),
+        ("--auto-tls", "", "write https:// in --listen-client-urls"),
         ("--peer-auto-tls", "", "write https:// in --listen-peer-urls"),
         (&format!("{tls},http://0.0.0.0:2 --client-cert-auth"), "", "does not protect 0.0.0.0:2"),
         ("", "cors: '\"http://a\"'", "remove the quotes"),

@@ -35,11 +35,19 @@ last value counts, but `--archive-recipient` and `--feature-gates` add to their 
 
 **A member does not start without the authentication, TLS or encryption that a setting asks for**, whether that \
 setting is misspelled, in the
-wrong place, or overridden by the configuration file. Nor does it start with certificates for clients, or a demand for \
-certificates, if other
-machines can reach the port and none of its URLs has TLS. An empty value asks for nothing, and a later flag may take a \
-setting back. A path in
-a variable that etcd lacks, such as `ETCD_CA_FILE`, may belong to a script, and stops no start.
+wrong place, or overridden by the configuration file. A later flag may take a setting back. These settings stop a \
+start too:
+
+- Certificates for clients, if other machines can reach the port and none of its URLs has TLS.
+- A demand for certificates, such as `--client-cert-auth`, if none of the port's URLs has TLS. A peer port on \
+loopback is exempt while
+  `--initial-cluster` names no other member.
+- An empty value of `--require-auth`, `--certs-dir` or `--archive-recipient`, unless other \
+settings decide that protection.
+
+An empty value of one of etcd's flags asks for nothing, as in etcd's sample file. A path or password in a variable \
+that etcd lacks, such as
+`ETCD_CA_FILE` or `ETCD_ROOT_PASSWORD`, may belong to a script, and stops no start.
 
 If any other setting that guards access or data is not in effect, the member starts and says so. Its log and \
 `kvorum --check` have a warning with
