@@ -73,10 +73,6 @@ pub const SMALL_WRITE_BYTES: usize = KIB;
 /// 2 GiB must cover those. A lower cap would reject a burst on a large member, whose streams send more unasked.
 pub const CONNECTION_BYTES_MAX: usize = 2_000 * MIB as usize;
 
-/// What one connection is granted at a time. It is well below [`CONNECTION_BYTES_MAX`], so a large member lets calls
-/// wait, as a small one does, before it would reject them.
-pub const CONNECTION_GRANTS_BYTES_MAX: usize = 256 * 1024 * KIB;
-
 /// Of the memory for calls, without waiting: a third of what the connection costs anyway. Must be a power of two.
 pub const SMALL_HOLDING_BYTES: usize = 16 * KIB;
 

@@ -505,8 +505,8 @@ impl Core {
             && (self.budget.lasting_index_bytes() >= bytes_max || !self.is_all_compacted())
     }
 
-    /// Whether users and roles must not grow. They count towards the index, but a few always fit, so that an operator can
-    /// give somebody the right to clean up.
+    /// Whether users and roles must not grow. They count towards the index, but a few always fit, so that an operator
+    /// can give somebody the right to clean up.
     pub fn is_auth_full(&self) -> bool {
         self.is_index_full() && self.reader.auth().memory_bytes() >= self.budget.plan().floor()
     }

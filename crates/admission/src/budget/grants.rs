@@ -18,9 +18,13 @@ use parking_lot::Mutex;
 
 use super::{Apart, Budget};
 use crate::holdings::{Pool, SizeClass};
-use crate::parameters::{CONNECTION_GRANTS_BYTES_MAX, FLOOR_PARTS, HOLDING_PER_FREE_BYTE};
+use crate::parameters::{CONNECTION_BYTES_MAX, FLOOR_PARTS, HOLDING_PER_FREE_BYTE};
 use crate::rules::Rule;
 use crate::waiting_line::{Caller, WaitingLine};
+
+/// What one connection is granted at a time. It is well below the connection's cap, so a large member lets calls wait,
+/// as a small one does, before it would reject them.
+const CONNECTION_GRANTS_BYTES_MAX: usize = CONNECTION_BYTES_MAX / HOLDING_PER_FREE_BYTE;
 
 /// What all threads know about one [`Pool`].
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! Estimates of the memory that users and roles take, and the replies about them. No replicated state depends on these.
+//! Estimates the memory of users and roles, and of the replies about them. No replicated state depends on it.
 
 use kvorum_api::authpb::{Permission, Role, User};
 use kvorum_api::etcdserverpb::InternalRaftRequest;
