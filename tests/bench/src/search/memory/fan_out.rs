@@ -180,7 +180,7 @@ pub async fn campaign_behind_large_value(url: &str, connections: usize) -> Resul
 }
 
 /// Enables authentication. Each user logs in, and reads a key with the permissions of one large role. Before that,
-/// thousands of calls read the role at once.
+/// thousands of calls read the role at once. Not even their waiting calls fit, so those may be refused.
 pub async fn serve_users_of_one_role(url: &str, users: usize) -> Result<(), Status> {
     let client = Client::new(url);
     let add_user = async |name: String, role: &str| {
@@ -199,7 +199,8 @@ pub async fn serve_users_of_one_role(url: &str, users: usize) -> Result<(), Stat
     }))
     .await?;
     let read_role = async |_| client.auth().role_get(pb::AuthRoleGetRequest { role: "staff".into() }).await.map(drop);
-    try_join_all((0..ROLE_READS).map(read_role)).await?;
+    let reads = join_all((0..ROLE_READS).map(read_role)).await;
+    reads.into_iter().filter(|read| !read.as_ref().is_err_and(is_refusal)).collect::<Result<(), _>>()?;
 
     add_user("root".into(), "root").await?;
     names().try_for_each_concurrent(USERS_AT_ONCE, |name| add_user(name, "staff")).await?;
