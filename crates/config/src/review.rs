@@ -64,7 +64,7 @@ fn leaves_unprotected(Setting { flag, source, .. }: &Setting, reason: &Reason, v
         matches!(source, Source::Variable(name) if name.starts_with("ETCD_") && *name != variable_of(flag.name));
     let may_be_of_script = flag.kind == Kind::Text && is_foreign;
     let is_asked_for = match reason {
-        Reason::Empty => !is_foreign && needs_value(flag, values),
+        Reason::Empty => (!is_foreign || flag.is(&flags::ARCHIVE_RECIPIENT)) && needs_value(flag, values),
         // A later flag is how an operator takes a setting back.
         Reason::OverriddenByFlag => false,
         Reason::Repeated => *source != Source::Flag,

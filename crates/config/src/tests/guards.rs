@@ -295,6 +295,7 @@ fn no_member_starts_without_a_protection_that_was_asked_for() {
         ("", ("KVORUM_REQUIRE_AUTH", ""), ""),
         ("", none, "require-auth:"),
         ("--archive=/a", ("KVORUM_ARCHIVE_RECIPIENT", ""), ""),
+        ("--archive=/a", ("ETCD_ARCHIVE_RECIPIENT", ""), ""),
         ("", ("KVORUM_ROOT_PASSWORD", "x"), ""),
     ] {
         assert!(outcome(line, &[variable], file).0.is_none(), "{line} {variable:?} {file}");

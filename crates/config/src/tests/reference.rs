@@ -39,9 +39,9 @@ wrong place, or overridden by the configuration file. A later flag may take a se
 start too:
 
 - Certificates for clients, if other machines can reach the port and none of its URLs has TLS.
-- A demand for certificates, such as `--client-cert-auth`, if none of the port's URLs has TLS. A peer port on \
-loopback is exempt while
-  `--initial-cluster` names no other member.
+- `--client-cert-auth`, `--trusted-ca-file` or `--peer-client-cert-auth`, if none of the port's URLs has TLS. A \
+peer port on loopback is
+  exempt while `--initial-cluster` names no other member.
 - An empty value of `--require-auth`, `--certs-dir` or `--archive-recipient`, unless other \
 settings decide that protection.
 
