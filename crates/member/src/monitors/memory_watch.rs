@@ -18,7 +18,7 @@ use crate::space::defragmentation::Defragmentation;
 /// The longest pause between two measurements, which also bring the metrics up to date.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The kernel's memory for one socket without its buffers, which a cgroup counts too. 6,000 sockets were measured at 9.5 MiB.
+/// What a cgroup counts for one socket without its buffers. 6,000 sockets were measured at 9.5 MiB.
 const SOCKET_BYTES: u64 = 2048;
 
 /// Runs until the member stops.
@@ -62,6 +62,9 @@ fn measure(core: &Core, plan: MemoryPlan, directories: &MemoryDirectories, buffe
     let files = directories.measure();
     let anonymous = allocator::bytes_in_use(plan.shared().saturating_sub(files.bytes));
 
+    // A member that was given its limit may share its cgroup, whose buffers are then those of other programs too.
+    let buffer_bytes = if core.config.store.memory_limit_bytes == Some(plan.limit) { None } else { buffers.bytes() };
+
     let connections = core.records.activity.connections();
     Measurement {
         store,
@@ -69,7 +72,7 @@ fn measure(core: &Core, plan: MemoryPlan, directories: &MemoryDirectories, buffe
         stream_bytes: core.budget.stream_bytes() as u64,
         withheld_bytes: core.archive_buffer_bytes(),
         anonymous_bytes: anonymous.unwrap_or(0),
-        socket_bytes: connections * SOCKET_BYTES + buffers.bytes().unwrap_or(0),
+        socket_bytes: connections * SOCKET_BYTES + buffer_bytes.unwrap_or(0),
         files,
         peers: PeerLimits {
             leader_log_window: core.leader_write_bytes_max(),
