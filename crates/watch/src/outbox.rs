@@ -190,13 +190,15 @@ impl OutboxState {
         self.tail.extend_from_slice(rest);
     }
 
-    fn take_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
+    /// Takes the first chunk, or as much of it as `cut` says.
+    fn take_chunk(&mut self, cut: impl FnOnce(&[u8]) -> usize) -> Option<Bytes> {
         if self.chunks.is_empty() {
             self.close_tail(true);
         }
         let mut chunk = self.pop_joined()?;
-        if chunk.bytes.len() > bytes_max {
-            let first = Chunk { bytes: chunk.bytes.split_to(bytes_max), ..Chunk::default() };
+        let taken_bytes = cut(&chunk.bytes).min(TAKEN_BYTES_MAX);
+        if taken_bytes < chunk.bytes.len() {
+            let first = Chunk { bytes: chunk.bytes.split_to(taken_bytes), ..Chunk::default() };
             self.chunks.push_front(std::mem::replace(&mut chunk, first));
         }
 
@@ -281,7 +283,7 @@ impl OutboxState {
 
         self.close_tail(true);
         self.waiting_stream = None;
-        while self.take_chunk(usize::MAX).is_some() {}
+        while self.take_chunk(<[u8]>::len).is_some() {}
         self.tail = BytesMut::new();
     }
 }
@@ -593,14 +595,24 @@ impl OutboxReceiver {
     }
 
     /// The next piece of the response body: one or more complete frames, or a part of a large frame. Returns `None`
-    /// once the `Outbox` was dropped and everything was taken. The piece has at most `bytes_max`.
-    pub fn poll_next(&mut self, bytes_max: usize, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+    /// once the `Outbox` was dropped and everything was taken.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        self.poll_part(usize::MAX, <[u8]>::len, context)
+    }
+
+    /// As [`Self::poll_next`], for a connection with room for `bytes_max`. `cut` says how much of a piece it takes.
+    pub fn poll_part(
+        &mut self,
+        bytes_max: usize,
+        cut: impl FnOnce(&[u8]) -> usize,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Bytes>> {
         assert!(bytes_max > 0, "the connection can take something");
         let mut state = self.state.borrow_mut();
         if ready!(state.poll_streamed(bytes_max, context)).is_err() {
             state.discard();
         }
-        if let Some(bytes) = state.take_chunk(bytes_max.min(TAKEN_BYTES_MAX)) {
+        if let Some(bytes) = state.take_chunk(cut) {
             return Poll::Ready(Some(bytes));
         }
         if state.producer_gone || state.receiver_gone {

@@ -1,8 +1,8 @@
-//! The flow-control windows for the requests of a member with little memory.
+//! The flow-control windows of a member with little memory.
 
 use kvorum_api::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
 use kvorum_api::framing::frame_of;
-use kvorum_testkit::client::put;
+use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{tools, wait};
 
@@ -194,4 +194,72 @@ fn streams_that_are_not_read_count_as_memory_and_leave_room_for_the_other_calls_
 
     streams().for_each(|stream| sender.client.send(RST_STREAM, 0, stream, &[0; 4]));
     kvorum_testkit::run(wait::until_value("the charge ends", held, |bytes| *bytes < 1_000_000.0));
+}
+
+/// Connects with wide windows for streams, and watches the key of [`creation`].
+fn watcher(member: &Member, connection_window_update: &[u8]) -> Client {
+    let stream = std::net::TcpStream::connect(member.url().trim_start_matches("http://")).expect("it listens");
+    stream.set_nodelay(true).and(stream.set_read_timeout(Some(wait::LONG))).expect("the options can be set");
+    let mut client = Client { stream };
+    let settings = frame(SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &(1_u32 << 30).to_be_bytes()].concat());
+    let watch = [open(1, "Watch/Watch"), frame(DATA, 0, 1, &creation(1))].concat();
+    client.send_bytes(&[PREFACE, &settings, connection_window_update, &watch].concat());
+    next_data(&mut client);
+    client
+}
+
+fn next_data(client: &mut Client) -> Frame {
+    std::iter::repeat_with(|| client.next()).find(|frame| frame.kind == DATA).expect("a frame")
+}
+
+const WATCHED_KEY: &str = "\x07";
+
+/// eetcd decodes one message for each frame.
+#[test]
+fn short_events_leave_in_one_frame_each_also_after_their_client_has_paused() {
+    const EVENTS: usize = 1_500;
+    let member = small_member();
+    let mut client = watcher(&member, &frame(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes()));
+    kvorum_testkit::run(async {
+        let writer = member.client();
+        for _ in 0..EVENTS / 100 {
+            futures_util::future::join_all((0..100).map(|_| writer.put(WATCHED_KEY, [7; 500]))).await;
+        }
+    });
+
+    // The events fit into the stream's outbox, so each has a response of its own.
+    for _ in 0..EVENTS {
+        let data = next_data(&mut client);
+        assert_eq!(data.payload.len(), 5 + number(&data.payload[1..5]));
+    }
+}
+
+#[test]
+fn a_watch_that_waits_for_memory_leaves_the_connections_window_to_the_replies_that_hold_it() {
+    const READS: u32 = 2_500;
+    let member = small_member();
+    let mut client = watcher(&member, &[]);
+    kvorum_testkit::run(async {
+        member.client().put("large", [7; 60_000]).await;
+        member.client().put(WATCHED_KEY, vec![7; 300_000]).await;
+    });
+
+    // The event uses up the connection's window, and the replies then take all grants.
+    let mut received_bytes = 0;
+    while received_bytes < NARROW_BYTES - 100 {
+        received_bytes += next_data(&mut client).payload.len();
+    }
+    let read = |stream| [open(stream, "KV/Range"), frame(DATA, END_STREAM, stream, &frame_of(&key_range("large")))];
+    client.send_bytes(&Vec::from_iter((1..=READS).flat_map(|number| read(2 * number + 1))).concat());
+    let held = || kvorum_testkit::http::metric(member.url(), "kvorum_memory_calls_bytes");
+    kvorum_testkit::run(wait::until_value("unsent replies fill the memory", held, |bytes| *bytes > Some(70e6)));
+
+    // The watch is first in line for this window, and nothing else wakes the connection.
+    client.send(WINDOW_UPDATE, 0, 0, &(FRAME_BYTES as u32).to_be_bytes());
+    next_data(&mut client);
+
+    client.send(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
+    for _ in 0..READS {
+        while Some(client.next()).is_none_or(|frame| frame.kind != HEADERS || frame.flags & END_STREAM == 0) {}
+    }
 }

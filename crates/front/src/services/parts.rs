@@ -136,7 +136,7 @@ impl Events {
                     if grant.is_none() {
                         grant = Some(self.account.grant(Pool::Memory, self.receiver.queued_bytes()).await);
                     }
-                    poll_fn(|context| self.receiver.poll_next(usize::MAX, context)).await
+                    poll_fn(|context| self.receiver.poll_next(context)).await
                 };
                 let frames = tokio::select! {
                     frames = next => frames,

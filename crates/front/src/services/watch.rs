@@ -213,7 +213,9 @@ impl Watch {
             let next = async {
                 let bytes = stream.unless_reset(poll_fn(|context| receiver.poll_queued(context))).await?;
                 let (bytes, grant) = stream.until_room(bytes).await?;
-                Some((stream.unless_reset(poll_fn(|context| receiver.poll_next(bytes, context))).await?, grant))
+                let boundaries = stream.boundaries();
+                let cut = |piece: &[u8]| boundaries.sendable_bytes(piece, bytes);
+                Some((stream.unless_reset(poll_fn(|context| receiver.poll_part(bytes, cut, context))).await?, grant))
             };
             let Some((frames, _grant)) = (tokio::select! {
                 next = next => next,

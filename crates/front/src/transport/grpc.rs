@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes};
 use futures_core::Stream;
 use h2::SendStream;
 use http::{HeaderMap, HeaderValue};
-use kvorum_admission::{Account, Charge, Pool, Purpose};
+use kvorum_admission::{Account, Charge, Grant, Pool, Purpose};
 use kvorum_api::descriptors::Described;
 use kvorum_api::framing::head;
 use kvorum_api::tickets::FINAL_HEADER;
@@ -325,12 +325,15 @@ impl StreamResponder {
         };
         loop {
             let bytes = until_capacity(stream, bytes).await?.min(bytes);
-            if !account.has_room(Pool::Memory, bytes) {
+            let grant = account.grant(Pool::Memory, bytes);
+            if matches!(grant, Grant::Awaited(_)) {
+                // h2 passes the window on to other streams, but does not wake the connection to send their data.
                 stream.reserve_capacity(0);
+                account.wake_connection();
             }
             let grant = tokio::select! {
                 biased;
-                grant = account.grant(Pool::Memory, bytes) => grant,
+                grant = grant => grant,
                 _ = poll_fn(|context| stream.poll_reset(context)) => return None,
             };
             stream.reserve_capacity(bytes);
@@ -338,6 +341,11 @@ impl StreamResponder {
                 return Some((capacity, Some(grant)));
             }
         }
+    }
+
+    /// Where the stream is in its current message.
+    pub fn boundaries(&self) -> MessageBoundaries {
+        if let StreamSink::Connection { boundaries, .. } = self.sink { boundaries } else { Default::default() }
     }
 
     /// Sends a message, subject to the client's flow control. Returns false once the client has disconnected.
@@ -359,9 +367,9 @@ impl StreamResponder {
         *unsent = frames;
         while unsent.has_remaining() {
             let Some(capacity) = until_capacity(stream, unsent.len()).await else { return false };
-            let is_all = capacity >= unsent.len();
+            let bytes = boundaries.sendable_bytes(unsent, capacity);
             // After `split_to`, even an empty `unsent` would keep the message's buffer allocated.
-            let mut granted = if is_all { std::mem::take(unsent) } else { unsent.split_to(capacity) };
+            let mut granted = if bytes == unsent.len() { std::mem::take(unsent) } else { unsent.split_to(bytes) };
             while !granted.is_empty() {
                 let data = granted.split_to(boundaries.advance(&granted));
                 if stream.send_data(Payload::new(data, account), false).is_err() {

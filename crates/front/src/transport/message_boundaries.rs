@@ -2,8 +2,11 @@
 
 use kvorum_api::framing::HEAD_BYTES;
 
+/// HTTP/2's default for the largest DATA frame.
+const FRAME_BYTES: usize = 16 * 1024;
+
 /// The position in the current message.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub struct MessageBoundaries {
     /// How much of the message's head has passed.
     head_bytes: u8,
@@ -31,6 +34,21 @@ impl MessageBoundaries {
         }
         head.len() + body_bytes as usize
     }
+
+    /// How many of the next `bytes` to send if h2 has `capacity`. A message that fits into one frame is not cut:
+    /// the capacity may end with h2's send buffer, although the client's window would let the whole message pass.
+    pub fn sendable_bytes(mut self, bytes: &[u8], capacity: usize) -> usize {
+        if capacity >= bytes.len() {
+            return bytes.len();
+        }
+        let (mut end, mut is_whole_frame) = (0, false);
+        while end < capacity {
+            let (is_beginning, length) = (self.head_bytes == 0, self.advance(&bytes[end..]));
+            is_whole_frame = is_beginning && self.head_bytes == 0 && length <= FRAME_BYTES;
+            end += length;
+        }
+        if is_whole_frame { end } else { capacity }
+    }
 }
 
 #[cfg(test)]
@@ -38,6 +56,13 @@ mod tests {
     use kvorum_api::framing::head;
 
     use super::*;
+
+    #[test]
+    fn only_a_message_of_several_frames_is_cut_where_the_capacity_ends() {
+        let stream = [95, 20_000, 95].map(|size| [&head(size)[..], &vec![9; size]].concat()).concat();
+        let sendable = |capacity| MessageBoundaries::default().sendable_bytes(&stream, capacity);
+        assert_eq!([1, 100, 101, 20_105, 20_106, 30_000].map(sendable), [100, 100, 101, 20_105, 20_205, 20_205]);
+    }
 
     #[test]
     fn pieces_of_any_size_are_cut_at_the_ends_of_messages_and_nowhere_else() {

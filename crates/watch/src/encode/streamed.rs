@@ -137,6 +137,11 @@ impl StreamedResponse {
 impl StreamedFrames for StreamedResponse {
     fn poll_encode(&mut self, pieces: &mut Pieces, context: &mut Context<'_>) -> Poll<Result<(), HistoryFailure>> {
         let slice = ready!(self.poll_slice(context))?;
+
+        // A short message is encoded whole, so that it can leave in one frame.
+        if self.measured.fragments.front().is_some_and(|fragment| fragment.bytes < PIECE_BYTES / 2) {
+            pieces.bytes_max = pieces.bytes_max.max(PIECE_BYTES);
+        }
         for event in &slice.events[self.next.event..] {
             if pieces.size.bytes >= PIECE_BYTES.min(pieces.bytes_max) || self.measured.fragments.is_empty() {
                 return Poll::Ready(Ok(()));

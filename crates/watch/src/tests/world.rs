@@ -378,7 +378,7 @@ impl Client {
 
     pub(super) async fn chunk(&mut self) -> Option<usize> {
         let receiver = self.receiver.as_mut().expect("receiving side is open");
-        let bytes = poll_fn(|context| receiver.poll_next(usize::MAX, context)).await?;
+        let bytes = poll_fn(|context| receiver.poll_next(context)).await?;
         let length = bytes.len();
         self.body.push(bytes);
         while let Some(message) = self.body.take() {
