@@ -254,7 +254,10 @@ fn a_watch_that_waits_for_memory_leaves_the_connections_window_to_the_replies_th
     let held = || kvorum_testkit::http::metric(member.url(), "kvorum_memory_calls_bytes");
     kvorum_testkit::run(wait::until_value("unsent replies fill the memory", held, |bytes| *bytes > Some(70e6)));
 
-    // The watch is first in line for this window, and nothing else wakes the connection.
+    // Closed connections free memory at the next measurement, and a further reply would then wake this connection too.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+
+    // The watch is first in line for this window.
     client.send(WINDOW_UPDATE, 0, 0, &(FRAME_BYTES as u32).to_be_bytes());
     next_data(&mut client);
 
