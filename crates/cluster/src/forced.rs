@@ -6,8 +6,7 @@
 //! write that was acknowledged to a client usually lies beyond it.
 //!
 //! The new cluster begins with a revision jump ([`kvorum_store::Gaps`]). The former cluster may have committed other
-//! entries in place of those beyond the commit index, so the gap also covers their revisions, and their keys get
-//! a new mod revision.
+//! entries in place of those beyond the commit index, so the gap also covers their revisions.
 //!
 //! Nothing is written here; the caller must write the new entries to the log before anything else.
 

@@ -423,7 +423,7 @@ impl Writer {
             return Ok(Reply::Empty);
         }
         if let Some(jump) = &request.revision_jump {
-            self.jump(jump, reads, effects).map_err(RequestError::Backend)?;
+            self.jump(jump, effects);
             return Ok(Reply::Empty);
         }
 

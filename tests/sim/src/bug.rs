@@ -135,14 +135,12 @@ pub enum Bug {
     RejectionCountsAsSilence,
     /// A recovered cluster answers reads at the revisions of entries that the former cluster has not committed.
     UncommittedRevisionsTrusted,
-    /// The keys that such entries have written keep their mod revisions.
-    DoubtfulKeysKeepRevisions,
     /// A member with later writes of clients obeys its removal by a recovered member.
     SplitBrainGivesWay,
 }
 
 impl Bug {
-    pub const ALL: [Self; 67] = [
+    pub const ALL: [Self; 66] = [
         Self::VoteNotPersisted,
         Self::AckBeforeSync,
         Self::LeaderCountsItself,
@@ -208,7 +206,6 @@ impl Bug {
         Self::LaggingWitnessBelieved,
         Self::RejectionCountsAsSilence,
         Self::UncommittedRevisionsTrusted,
-        Self::DoubtfulKeysKeepRevisions,
         Self::SplitBrainGivesWay,
     ];
 

@@ -3,10 +3,8 @@
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::*;
-use kvorum_api::mvccpb::KeyValue;
 use kvorum_store::keyspace::meta;
 use kvorum_store::{Backend, Bucket, CommitBatch, Operation, ReadError, Revision};
-use prost::Message as _;
 
 use crate::support::{Commits, Harness, all, compact, config};
 
@@ -78,67 +76,11 @@ fn only_the_skipped_revisions_are_unreadable_also_after_a_restart() {
 #[test]
 fn doubtful_revisions_are_unreadable_but_their_keys_stay() {
     let mut store = filled(Commits::Eager);
-    jump(&mut store, NOW, 2);
-    let end = store.reader.gaps().last_end().expect("a gap");
+    let end = jump(&mut store, NOW, 2);
     assert_eq!([2, 3, 4, end].map(|revision| count_at(&store, revision)), [Some(1), None, None, Some(3)]);
 
-    jump(&mut store, NOW + 1_000, u32::MAX);
-    let later = store.reader.gaps().last_end().expect("a gap");
+    let later = jump(&mut store, NOW + 1_000, u32::MAX);
     assert_eq!([2, end, end + 1, later].map(|revision| count_at(&store, revision)), [Some(1), Some(3), None, Some(3)]);
-}
-
-fn put_if_unchanged(key: &str, mod_revision: i64, put: PutRequest) -> InternalRaftRequest {
-    let unchanged = Compare {
-        key: key.to_owned().into(),
-        target: compare::CompareTarget::Mod.into(),
-        target_union: Some(compare::TargetUnion::ModRevision(mod_revision)),
-        ..Default::default()
-    };
-    let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
-    let txn = TxnRequest { compare: vec![unchanged], success, ..Default::default() };
-    InternalRaftRequest { txn: Some(txn), ..Default::default() }
-}
-
-#[test]
-fn the_keys_of_doubtful_writes_get_a_new_mod_revision_and_keep_value_lease_and_create_revision() {
-    for (value_budget_bytes, commits) in [(1 << 20, Commits::Lagging), (0, Commits::Eager)] {
-        let mut store = Harness::new(config(value_budget_bytes), commits);
-        let lease_grant = Some(LeaseGrantRequest { id: 7, ttl: 60 });
-        let lock = PutRequest { key: "lock".into(), value: "owner".into(), lease: 7, ..Default::default() };
-        let delete_range = Some(DeleteRangeRequest { key: "deleted".into(), ..Default::default() });
-        let trusted = [InternalRaftRequest { lease_grant, ..Default::default() }, put("trusted"), put("deleted")];
-        let doubtful = [
-            put("a"),
-            put_if_unchanged("a", 4, lock.clone()),
-            InternalRaftRequest { delete_range, ..Default::default() },
-        ];
-        trusted.into_iter().chain(doubtful).for_each(|request| drop(store.apply(request).expect("it is valid")));
-        jump(&mut store, NOW, 3);
-        let renewed = store.reader.gaps().last_end().expect("a gap") + 1;
-
-        let key =
-            |key: &'static str, value: &'static str, [create_revision, mod_revision, version, lease]: [i64; 4]| {
-                KeyValue { key: key.into(), value: value.into(), create_revision, mod_revision, version, lease }
-            };
-        let expected = [
-            key("a", "v", [4, renewed, 2, 0]),
-            key("lock", "owner", [5, renewed, 2, 7]),
-            key("trusted", "v", [2, 2, 1, 0]),
-        ];
-        for _ in 0..2 {
-            let kvs = store.range(&all()).expect("a range").kvs;
-            assert_eq!(RangeResponse::decode(&kvs[..]).expect("encoded keys").kvs, expected);
-            store.commit();
-            store.restart();
-        }
-
-        let mut revision_after = |request| store.apply(request).expect("it is valid").revision;
-        assert_eq!(revision_after(put_if_unchanged("a", 4, lock.clone())), renewed);
-        assert_eq!(revision_after(put_if_unchanged("a", renewed, lock)), renewed + 1);
-        let lease_revoke = Some(LeaseRevokeRequest { id: 7 });
-        revision_after(InternalRaftRequest { lease_revoke, ..Default::default() });
-        assert_eq!(count_at(&store, 0), Some(2));
-    }
 }
 
 /// etcd keeps and hashes only the newest empty record.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use kvorum_api::etcdserverpb as pb;
-use kvorum_testkit::client::{key_range, put, put_op, watch_all, whole_range};
+use kvorum_testkit::client::{key_range, watch_all, whole_range};
 use kvorum_testkit::process::{Cluster, Member, Program, QUICK_ELECTIONS, initial_cluster};
 use kvorum_testkit::wait::{LONG, run, until};
 use kvorum_testkit::{command, tools};
@@ -189,43 +189,6 @@ fn a_forced_new_cluster_continues_above_the_writes_that_it_has_given_up() {
         let joined = cluster.join(&Program::under_test(), false, 0).await;
         assert_lost_revisions_are_gone(&cluster.members[joined], &lost).await;
         cluster.agree().await;
-    });
-}
-
-/// Whether a comparison of the key's mod revision with `mod_revision` lets a put pass.
-async fn swaps(member: &Member, key: &str, mod_revision: i64) -> bool {
-    let unchanged = pb::Compare {
-        key: key.to_owned().into(),
-        target: pb::compare::CompareTarget::Mod.into(),
-        target_union: Some(pb::compare::TargetUnion::ModRevision(mod_revision)),
-        ..pb::Compare::default()
-    };
-    let txn = pb::TxnRequest { compare: vec![unchanged], success: vec![put_op(put(key, "swapped"))], failure: vec![] };
-    member.client().kv().txn(txn).await.expect("a transaction").into_inner().succeeded
-}
-
-#[test]
-fn a_mod_revision_of_the_lost_members_does_not_match_the_write_of_a_deposed_leader() {
-    run(async {
-        let mut cluster = Cluster::bootstrap(&[&Program::under_test(); 3], &["--election-timeout=3000"]).await;
-        cluster.members[0].put_eventually("early").await;
-        cluster.agree().await;
-        let leader = cluster.leader().await;
-        let mut survivor = cluster.members.remove(leader);
-        cluster.members.iter_mut().for_each(Member::kill);
-        survivor.client().try_put(put("key", "of the deposed leader")).await.expect_err("it has no quorum");
-        survivor.kill();
-
-        start_all(&mut cluster.members);
-        let lost_revision = cluster.members[0].put_eventually("key").await;
-        cluster.members.iter_mut().for_each(Member::kill);
-        survivor.set_flags(vec!["--force-new-cluster".to_owned()]);
-        survivor.restart().expect("it starts");
-
-        let kept = survivor.client().kv().range(key_range("key")).await.expect("a read").into_inner().kvs.remove(0);
-        assert_eq!((&kept.value[..], kept.create_revision), (&b"of the deposed leader"[..], lost_revision));
-        assert!(!swaps(&survivor, "key", lost_revision).await);
-        assert!(swaps(&survivor, "key", kept.mod_revision).await);
     });
 }
 

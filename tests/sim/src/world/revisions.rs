@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvorum_api::etcdserverpb::{RangeResponse, RevisionJumpRequest};
+use kvorum_api::etcdserverpb::RevisionJumpRequest;
 use kvorum_api::raftpb::EntryType;
 use kvorum_api::{LogIndex, Position, Term};
 use kvorum_cluster::forced::Forced;
@@ -11,7 +11,6 @@ use kvorum_history::Violation;
 use kvorum_replica::Raft;
 use kvorum_replica::restore::{OwedJump, Revisions};
 use kvorum_store::{Effects, EventBatch, Reader, ReplyTo, decode_request};
-use prost::Message as _;
 
 use super::World;
 use super::machine::{CALENDAR_START, Machine};
@@ -89,27 +88,6 @@ impl World {
                 |at: &i64| keys(&other.reader, *at).is_some_and(|former| Some(former) != keys(&recovered, *at));
             if let Some(revision) = readable.filter(differs) {
                 return Err(Violation::new(GUARANTEE, format!("the recovery has other keys at revision {revision}")));
-            }
-        }
-        self.check_mod_revisions(&recovered)
-    }
-
-    /// Checks that the mod revision of each recovered key stands for the same write at the running members.
-    fn check_mod_revisions(&self, recovered: &Reader) -> Result<(), Violation> {
-        // At the end of the gap, the jump has not yet put the doubtful keys again.
-        let stopped_at = recovered.gaps().last_end().filter(|_| self.has(Bug::DoubtfulKeysKeepRevisions));
-        let keys = |store, revision| {
-            keys_at(store, revision).map(|reply| RangeResponse::decode(&reply.kvs[..]).expect("encoded keys").kvs)
-        };
-        let served = keys(recovered, stopped_at.unwrap_or(recovered.revision()));
-        let others = self.machines.iter().filter_map(|machine| machine.running.as_ref());
-        for kv in served.map_err(|reason| Violation::new("members restart", reason))? {
-            let revision = kv.mod_revision;
-            if others.clone().any(|other| keys(&other.reader, revision).is_ok_and(|former| !former.contains(&kv))) {
-                return Err(Violation::new(
-                    GUARANTEE,
-                    format!("the recovery has another write at revision {revision}"),
-                ));
             }
         }
         Ok(())

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 
-use kvorum_sim::options::{Ending, Theme};
+use kvorum_sim::options::Theme;
 use kvorum_sim::{Bug, Options, run};
 
 /// Seeds after which a bug counts as not found. If one seed of a hundred finds it, the chance of that is below 10^-13.
@@ -31,7 +31,6 @@ fn find(bug: Bug, guarantee: &str, themes: &[Theme]) {
     let all = all.map(|options| if loses_disks { options.with_lost_disks() } else { options });
     let all = all.map(|options| if bug.needs_repairs() { options.with_repairs() } else { options });
     let all = all.filter(|options| bug != Bug::CompactFramesLookLikeEtcd || options.leaves_member_out_of_restore());
-    let all = all.filter(|options| bug != Bug::DoubtfulKeysKeepRevisions || options.ending() == Ending::LostMajority);
     for (tried, options) in (1..=SEEDS_MAX).zip(all.filter(|one| themes.is_empty() || themes.contains(&one.theme))) {
         match run(&options).violation {
             Some(violation) if violation.guarantee == guarantee => {
@@ -125,6 +124,5 @@ planted! {
     an_empty_voter_that_believes_a_lagging_one => LaggingWitnessBelieved, "no write depends on a lost disk";
     a_recovery_beside_members_that_reject_it => RejectionCountsAsSilence, "only silent members are given up";
     a_recovery_that_trusts_uncommitted_revisions => UncommittedRevisionsTrusted, "a revision means one thing";
-    doubtful_keys_that_keep_their_revisions => DoubtfulKeysKeepRevisions, "a revision means one thing";
     later_writes_that_give_way_to_a_recovery => SplitBrainGivesWay, "later writes stay";
 }
