@@ -12,7 +12,6 @@ mod gateway;
 mod member_health;
 mod pages;
 mod router;
-mod shared_json;
 mod shared_stream;
 mod variables;
 mod websocket;

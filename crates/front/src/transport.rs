@@ -21,6 +21,7 @@ mod payload;
 mod port;
 mod receive_windows;
 mod reply_channel;
+mod shared_blocks;
 mod socket;
 mod stream_meter;
 
@@ -38,5 +39,6 @@ pub use payload::Payload;
 pub use port::{ConnectionConfig, ConnectionInfo, Port, PortContent};
 pub use receive_windows::{ConnectionWindow, StreamWindows, WideningBody};
 pub use reply_channel::{ReplyPart, ReplyReceiver};
+pub use shared_blocks::{Block, PRIVATE_BYTES_MAX, Share};
 pub use socket::{Flusher, GatheringSocket, gather};
 pub use stream_meter::StreamMeter;

@@ -13,9 +13,8 @@ use futures_util::{FutureExt, StreamExt};
 use hyper::body::{Body, Frame, SizeHint};
 use kvorum_admission::{Account, Charge, Purpose};
 
-use super::shared_json::Share;
 use crate::limits::REQUEST_END_SECONDS_MAX;
-use crate::transport::Payload;
+use crate::transport::{Payload, Share};
 
 /// The connection failed, or the rest of a response cannot be supplied.
 #[derive(Debug, thiserror::Error)]

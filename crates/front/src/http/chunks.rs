@@ -3,7 +3,7 @@
 //!
 //! A chunk begins with its length, so a message that arrives in pieces is collected first. That needs a grant. Only a
 //! watch sends pieces, and it holds no grant itself. The grant ends with the collection, and what then waits for the
-//! client is [shared](super::shared_json) with other watchers.
+//! client is [shared](Share) with other watchers.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -13,8 +13,8 @@ use bytes::Bytes;
 use kvorum_admission::{Account, Charge, Grant, Pool, Purpose};
 
 use super::body::Chunk;
-use super::shared_json::{Block, PRIVATE_BYTES_MAX, Share};
 use crate::limits::JSON_CHUNK_BYTES_FLOOR;
+use crate::transport::{Block, PRIVATE_BYTES_MAX, Share};
 
 /// The buffer of Go's HTTP server. etcd writes a message and then its newline, which share a chunk if both fit.
 const GO_BUFFER_BYTES: usize = 2048;
