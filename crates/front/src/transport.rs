@@ -31,7 +31,7 @@ pub use call_record::{CallRecord, add_wait};
 pub use counted_read::{measure_process, poll_counted_read};
 pub use grpc::{
     HEAD_BYTES, MESSAGE_BYTES_MAX, MessageReader, Messages, Responder, Status, StreamResponder, begin_frame, decode,
-    decode_streamed, finish_frame, finish_head, frame_of, frame_of_reply, malformed,
+    decode_streamed, finish_frame, finish_head, frame_of, frame_of_reply, malformed, until_capacity,
 };
 pub use incomplete_message::IncompleteMessage;
 pub use inflate_turns::InflateTurns;

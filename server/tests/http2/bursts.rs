@@ -28,7 +28,10 @@ fn with_member_and_proxy(test: impl Fn(&mut Client)) {
 }
 
 pub fn open(stream: u32, method: &str) -> Vec<u8> {
-    let path = format!("/etcdserverpb.{method}");
+    open_path(stream, &format!("/etcdserverpb.{method}"))
+}
+
+pub fn open_path(stream: u32, path: &str) -> Vec<u8> {
     let block = [&[0x83, 0x86, 0x04, path.len() as u8], path.as_bytes(), b"\x01\x09localhost", crate::CONTENT_TYPE];
     frame(HEADERS, END_HEADERS, stream, &block.concat())
 }

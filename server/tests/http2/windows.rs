@@ -2,11 +2,12 @@
 
 use kvorum_api::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
 use kvorum_api::framing::frame_of;
+use kvorum_api::v3electionpb::LeaderRequest;
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::process::Member;
 use kvorum_testkit::{tools, wait};
 
-use crate::bursts::open;
+use crate::bursts::{open, open_path};
 use crate::frames::*;
 
 const NARROW_BYTES: usize = 64 * 1024;
@@ -264,5 +265,38 @@ fn a_watch_that_waits_for_memory_leaves_the_connections_window_to_the_replies_th
     client.send(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
     for _ in 0..READS {
         while Some(client.next()).is_none_or(|frame| frame.kind != HEADERS || frame.flags & END_STREAM == 0) {}
+    }
+}
+
+#[test]
+fn observers_that_do_not_read_share_the_leaders_value_and_block_no_other_call() {
+    const OBSERVERS: u32 = 150;
+    const VALUE_BYTES: usize = 1_000_000;
+    let member = small_member();
+    kvorum_testkit::run(async { member.client().put("election/leader", vec![7; VALUE_BYTES]).await });
+
+    // Each stream gets HTTP/2's default window, of which the client gives nothing back.
+    let mut client = Client::connect_to(member.url().trim_start_matches("http://"));
+    client.send(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
+    let request = frame_of(&LeaderRequest { name: "election".into() });
+    for stream in (0..OBSERVERS).map(|number| 2 * number + 1) {
+        client.send_bytes(&open_path(stream, "/v3electionpb.Election/Observe"));
+        client.send(DATA, END_STREAM, stream, &request);
+        let mut received_bytes = 0;
+        while received_bytes < NARROW_BYTES - 1 {
+            received_bytes += next_data(&mut client).payload.len();
+        }
+    }
+
+    let stream = 2 * OBSERVERS + 1;
+    let request = frame_of(&key_range("election/leader"));
+    client.send_bytes(&[open(stream, "KV/Range"), frame(DATA, END_STREAM, stream, &request)].concat());
+    assert_eq!(next_data(&mut client).stream, stream);
+
+    client.send(WINDOW_UPDATE, 0, 1, &(VALUE_BYTES as u32).to_be_bytes());
+    let mut received_bytes = NARROW_BYTES - 1;
+    while received_bytes < VALUE_BYTES {
+        let data = next_data(&mut client);
+        received_bytes += if data.stream == 1 { data.payload.len() } else { 0 };
     }
 }

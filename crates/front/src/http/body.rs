@@ -43,7 +43,7 @@ impl Chunk {
     }
 
     pub fn with_shares(shares: VecDeque<Share>, end: Bytes, account: &Rc<Account>) -> Self {
-        let shared_bytes = shares.iter().map(|share| share.json().len()).sum();
+        let shared_bytes = shares.iter().map(|share| share.bytes().len()).sum();
         Self { shares, sent_bytes: 0, shared_bytes, held: account.charge(Purpose::Transfer, end.len()), end }
     }
 
@@ -60,7 +60,7 @@ impl Chunk {
 
     fn slices(&self) -> impl Iterator<Item = &[u8]> {
         let mut sent_bytes = self.sent_bytes;
-        let shared = self.shares.iter().map(move |share| &share.json()[std::mem::take(&mut sent_bytes)..]);
+        let shared = self.shares.iter().map(move |share| &share.bytes()[std::mem::take(&mut sent_bytes)..]);
         shared.chain([&self.end[..]])
     }
 }
@@ -84,8 +84,8 @@ impl Buf for Chunk {
         let shared = count.min(self.shared_bytes);
         self.shared_bytes -= shared;
         self.sent_bytes += shared;
-        while let Some(first) = self.shares.front().filter(|first| first.json().len() <= self.sent_bytes) {
-            self.sent_bytes -= first.json().len();
+        while let Some(first) = self.shares.front().filter(|first| first.bytes().len() <= self.sent_bytes) {
+            self.sent_bytes -= first.bytes().len();
             self.shares.pop_front();
         }
 

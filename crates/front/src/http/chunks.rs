@@ -75,7 +75,7 @@ impl Collector {
 
         let mut start = 0;
         while let Some(block) = Block::first_of(&self.end[start..]) {
-            start += block.json().len();
+            start += block.bytes().len();
             self.blocks.push(block);
         }
         self.end.drain(..start);

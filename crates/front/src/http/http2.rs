@@ -16,7 +16,7 @@ use kvorum_admission::Account;
 use super::body::{Chunk, Interrupted, RequestBody, ResponseBody};
 use super::context::HttpContext;
 use super::router::answer;
-use crate::transport::{Payload, WideningBody};
+use crate::transport::{Payload, WideningBody, until_capacity};
 
 /// Answers a request that is not a gRPC call, in its own task.
 pub fn begin(context: HttpContext, request: Request<WideningBody>, mut respond: SendResponse<Payload>) {
@@ -61,8 +61,7 @@ async fn send(
         let Ok(mut data) = frame?.into_data().map(Chunk::into_payload) else { continue };
         let is_last = body.is_end_stream();
         while data.has_remaining() {
-            stream.reserve_capacity(data.remaining());
-            let Some(Ok(capacity)) = poll_fn(|context| stream.poll_capacity(context)).await else { return Ok(()) };
+            let Some(capacity) = until_capacity(stream, data.remaining()).await else { return Ok(()) };
             let piece = data.split_to(capacity.min(data.remaining()));
             if stream.send_data(piece, is_last && !data.has_remaining()).is_err() {
                 return Ok(());

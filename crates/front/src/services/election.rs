@@ -6,11 +6,13 @@ use kvorum_api::Code;
 use kvorum_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, ResponseHeader};
+use kvorum_api::mvccpb::KeyValue;
 use kvorum_api::mvccpb::event::EventType;
 use kvorum_api::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
+use prost::Message as _;
 
 use super::parts::Parts;
 use super::queue::{self, if_created_at};
@@ -113,12 +115,11 @@ async fn send_values_of_one(
     let next_revision = header.map_or(0, |header| header.revision + 1);
     let leader = kvs.pop();
     // A slice of the response would keep the whole value in memory.
-    let of_leader = |kv: &kvorum_api::mvccpb::KeyValue| (Bytes::copy_from_slice(&kv.key), Bytes::new());
+    let of_leader = |kv: &KeyValue| (Bytes::copy_from_slice(&kv.key), Bytes::new());
     let (key, range_end) = leader.as_ref().map_or_else(|| queue::range_of(name), of_leader);
     let has_leader = leader.is_some();
     if has_leader {
-        let frame = frame_of(&LeaderResponse { header, kv: leader });
-        stream.send(frame).await?;
+        send_leader(stream, header, leader).await?;
     }
     let mut events = parts.watch(&[(&key, &range_end)], next_revision).await;
     loop {
@@ -127,8 +128,18 @@ async fn send_values_of_one(
             return Ok(());
         }
         let header = parts.core.response_header(event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
-        // Only the frame, which is counted, stays in memory while the client reads.
-        let frame = frame_of(&LeaderResponse { header, kv: event.kv });
-        stream.send(frame).await?;
+        send_leader(stream, header, event.kv).await?;
     }
+}
+
+/// Observers get different headers, but share the key and value, with which the message ends.
+async fn send_leader(
+    stream: &mut ServerStream<'_>,
+    header: Option<ResponseHeader>,
+    kv: Option<KeyValue>,
+) -> Result<(), StreamAborted> {
+    let shared_bytes = kv.as_ref().map_or(0, KeyValue::encoded_len);
+    // In a statement of its own, so that the uncounted `kv` is freed before the wait for the client.
+    let frame = frame_of(&LeaderResponse { header, kv });
+    stream.send_shared(frame, shared_bytes).await
 }

@@ -1,16 +1,16 @@
 //! How streaming calls send their responses, and what ends them early.
 
-use std::future::poll_fn;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_admission::Purpose;
 use kvorum_api::{Code, EtcdError};
 use kvorum_member::core::Core;
 use kvorum_member::core::lifecycle::Lifecycle;
 use kvorum_telemetry::activity::Load;
 
 use super::replies::Replies;
-use crate::transport::{Call, Responder, Status, StreamResponder, deadline_reached};
+use crate::transport::{Block, Call, PRIVATE_BYTES_MAX, Responder, Share, Status, StreamResponder, deadline_reached};
 
 /// How long a member that is left behind waits before it refuses a new watch stream. Go's client pauses for at most
 /// 100 ms before it opens the next stream, so it would spin if it has no other endpoint.
@@ -43,13 +43,35 @@ impl<'a> ServerStream<'a> {
     }
 
     pub async fn send(&mut self, frame: Bytes) -> Result<(), StreamAborted> {
-        self.replies.core.metrics.client_sent_bytes_total.add(frame.len() as u64);
-        self.replies.count_stream(self.call, self.call.identity.as_ref(), &Load::sent(frame.len()));
-        let _unsent =
-            self.stream.account().map(|account| account.charge(kvorum_admission::Purpose::Transfer, frame.len()));
+        let _unsent = self.stream.account().map(|account| account.charge(Purpose::Transfer, frame.len()));
+        self.count_and_send(frame.len(), async |stream| stream.send(frame).await).await
+    }
+
+    /// As [`Self::send`], for a message whose last `shared_bytes` many streams send. Those exist once in this thread.
+    pub async fn send_shared(&mut self, frame: Bytes, shared_bytes: usize) -> Result<(), StreamAborted> {
+        let Some(account) = self.stream.account().filter(|_| shared_bytes > PRIVATE_BYTES_MAX) else {
+            return self.send(frame).await;
+        };
+        let (head, rest) = frame.split_at(frame.len() - shared_bytes);
+        let (head, share) = (Bytes::copy_from_slice(head), Share::new(Block::of(rest), account));
+        drop(frame);
+
+        // Each stalled client must hold enough to be closed when calls wait for the block's memory.
+        let _own = account.charge(Purpose::Transfer, PRIVATE_BYTES_MAX);
+        let rest = share.bytes().clone();
+        self.count_and_send(head.len() + rest.len(), async |stream| stream.send_with_head(head, rest).await).await
+    }
+
+    async fn count_and_send(
+        &mut self,
+        bytes: usize,
+        send: impl AsyncFnOnce(&mut StreamResponder) -> bool,
+    ) -> Result<(), StreamAborted> {
+        self.replies.core.metrics.client_sent_bytes_total.add(bytes as u64);
+        self.replies.count_stream(self.call, self.call.identity.as_ref(), &Load::sent(bytes));
         // `send` itself detects that the client disconnected.
         tokio::select! {
-            sent = self.stream.send(frame) => if sent { Ok(()) } else { Err(StreamAborted::ClientGone) },
+            sent = send(&mut self.stream) => if sent { Ok(()) } else { Err(StreamAborted::ClientGone) },
             status = deadline_or_stop(&self.replies.core.lifecycle, self.call) => Err(status.into()),
         }
     }
@@ -57,8 +79,7 @@ impl<'a> ServerStream<'a> {
     /// Runs `work`, unless the stream ends first.
     pub async fn unless_aborted<T>(&mut self, work: impl Future<Output = T>) -> Result<T, StreamAborted> {
         tokio::select! {
-            done = work => Ok(done),
-            () = poll_fn(|context| self.stream.poll_reset(context)) => Err(StreamAborted::ClientGone),
+            done = self.stream.unless_reset(work) => done.ok_or(StreamAborted::ClientGone),
             status = deadline_or_stop(&self.replies.core.lifecycle, self.call) => Err(status.into()),
         }
     }

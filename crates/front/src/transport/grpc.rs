@@ -353,6 +353,19 @@ impl StreamResponder {
         self.send_messages(frame, 1).await
     }
 
+    /// As [`Self::send`], for a message in two pieces. The short `head` does not wait for the client's window, so that
+    /// a send that is given up leaves only one piece for [`Self::finish`].
+    pub async fn send_with_head(&mut self, head: Bytes, rest: Bytes) -> bool {
+        let is_sent = match &mut self.sink {
+            StreamSink::Connection { stream, account, boundaries, .. } => {
+                assert_eq!(boundaries.advance(&head), head.len(), "the head belongs to one message");
+                stream.send_data(Payload::new(head, account), false).is_ok()
+            }
+            StreamSink::Member(sender) => return sender.send([head, rest].concat().into()).await,
+        };
+        is_sent && self.send(rest).await
+    }
+
     /// As [`Self::send`], for bytes in which so many messages end. As with etcd, each message begins a DATA frame:
     /// eetcd, the client for Erlang, decodes only one message for each frame.
     pub async fn send_messages(&mut self, frames: Bytes, messages: usize) -> bool {
@@ -443,7 +456,7 @@ impl StreamResponder {
 }
 
 /// Asks for `bytes` of the client's window, and waits until there is some. `None` once the client has disconnected.
-async fn until_capacity(stream: &mut SendStream<Payload>, bytes: usize) -> Option<usize> {
+pub async fn until_capacity(stream: &mut SendStream<Payload>, bytes: usize) -> Option<usize> {
     stream.reserve_capacity(bytes);
     match stream.capacity() {
         0 => poll_fn(|context| stream.poll_capacity(context)).await?.ok(),

@@ -1,4 +1,5 @@
-//! Lets the watchers of a thread share the JSON of long messages, so that a stalled watcher holds little of its own.
+//! Lets the streams of a thread share long messages, so that a stalled one holds little of its own. That serves
+//! watchers of the JSON gateway, and observers of an election.
 //!
 //! Blocks are found by their content. So it does not matter in which pieces a message has arrived, nor whether its
 //! events are live or from history.
@@ -12,11 +13,11 @@ use kvorum_admission::parameters::SMALL_HOLDING_BYTES;
 use kvorum_admission::{Account, Charge, Purpose};
 use slab::Slab;
 
-/// The size of the largest block. A message keeps an end of at least this size for itself, so that each stalled client
+/// The size of the largest block of JSON. A message keeps an end of at least this size for itself, so that each stalled client
 /// holds enough to be closed when calls wait for the blocks' memory.
 const BLOCK_BYTES_MAX: usize = 2 * SMALL_HOLDING_BYTES;
 
-/// JSON up to this length is not shared.
+/// A message up to this length is not shared.
 pub const PRIVATE_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
 
 thread_local! {
@@ -25,7 +26,7 @@ thread_local! {
 
 /// A part of a message. It exists once in a thread.
 pub struct Block {
-    json: Bytes,
+    bytes: Bytes,
     /// One for each [`Share`]. One of them counts the block, and the others are empty.
     charges: RefCell<Slab<Charge>>,
 }
@@ -39,26 +40,29 @@ impl Block {
             return None;
         }
         let last_object = str::from_utf8(&json[..BLOCK_BYTES_MAX]).ok().and_then(|text| text.rfind('{'));
-        let json = &json[..last_object.filter(|start| *start > 0).unwrap_or(BLOCK_BYTES_MAX)];
+        Some(Self::of(&json[..last_object.filter(|start| *start > 0).unwrap_or(BLOCK_BYTES_MAX)]))
+    }
 
+    /// The thread's block with this content.
+    pub fn of(bytes: &[u8]) -> Rc<Self> {
         BLOCKS.with_borrow_mut(|blocks| {
-            blocks.get(json).and_then(Weak::upgrade).or_else(|| {
-                let block = Rc::new(Self { json: Bytes::copy_from_slice(json), charges: RefCell::default() });
-                blocks.insert(block.json.clone(), Rc::downgrade(&block));
-                Some(block)
+            blocks.get(bytes).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let block = Rc::new(Self { bytes: Bytes::copy_from_slice(bytes), charges: RefCell::default() });
+                blocks.insert(block.bytes.clone(), Rc::downgrade(&block));
+                block
             })
         })
     }
 
-    pub fn json(&self) -> &[u8] {
-        &self.json
+    pub fn bytes(&self) -> &Bytes {
+        &self.bytes
     }
 }
 
 impl Drop for Block {
     fn drop(&mut self) {
         // A thread that ends may drop the map first.
-        drop(BLOCKS.try_with(|blocks| blocks.borrow_mut().remove(&self.json)));
+        drop(BLOCKS.try_with(|blocks| blocks.borrow_mut().remove(&self.bytes)));
     }
 }
 
@@ -71,13 +75,13 @@ pub struct Share {
 
 impl Share {
     pub fn new(block: Rc<Block>, account: &Rc<Account>) -> Self {
-        let bytes = if block.charges.borrow().is_empty() { block.json.len() } else { 0 };
+        let bytes = if block.charges.borrow().is_empty() { block.bytes.len() } else { 0 };
         let place = block.charges.borrow_mut().insert(account.charge(Purpose::Transfer, bytes));
         Self { block, place }
     }
 
-    pub fn json(&self) -> &[u8] {
-        self.block.json()
+    pub fn bytes(&self) -> &Bytes {
+        self.block.bytes()
     }
 }
 
@@ -103,7 +107,7 @@ mod tests {
         let second_block = |header: &str| {
             let json = format!(r#"{{"header":"{header}","kv":{{"value":"{value}"}}}}"#).into_bytes();
             let first = Block::first_of(&json).expect("the message is long");
-            Block::first_of(&json[first.json().len()..]).expect("the value is long")
+            Block::first_of(&json[first.bytes().len()..]).expect("the value is long")
         };
         assert!(Rc::ptr_eq(&second_block("9"), &second_block("10")));
         assert!(BLOCKS.with_borrow(BTreeMap::is_empty), "a block goes with its last user");
