@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::{Connection, SendResponse};
+use http::request::Parts;
 use http::{HeaderValue, Request};
 use kvorum_admission::Account;
 use kvorum_api::{Code, EtcdError, GrpcMethod, tickets};
@@ -37,6 +38,7 @@ use crate::limits::{
 };
 use crate::services::kv::exactly_once::{give_floor, take_ticket};
 use crate::services::watch::WatchStreams;
+use crate::thread::CallContext;
 use crate::transport::{
     Call, CallRecord, ConnectionConfig, ConnectionInfo, ConnectionWindow, Flusher, GatheringSocket, InflateTurns,
     MessageReader, Payload, Port, PortContent, Responder, Status, StreamWindows, WideningBody, deadline_reached,
@@ -254,7 +256,7 @@ fn accept(
                 flusher.resume(&connection_context.bodies, context);
                 return false;
             }
-            Poll::Ready(Some(Ok((request, respond)))) => begin_call(connection_context, request, respond, context),
+            Poll::Ready(Some(Ok((request, respond)))) => begin_request(connection_context, request, respond, context),
             Poll::Ready(Some(Err(_)) | None) => return true,
         }
     }
@@ -263,9 +265,9 @@ fn accept(
     false
 }
 
-/// Reads the request's headers and starts its call. If the body has arrived already, the call needs no task.
-fn begin_call(
-    connection_context: &ConnectionContext,
+/// Starts to answer a request, which is for a page or a gRPC call.
+fn begin_request(
+    connection: &ConnectionContext,
     request: Request<RecvStream>,
     mut respond: SendResponse<Payload>,
     context: &mut Context<'_>,
@@ -273,123 +275,169 @@ fn begin_call(
     if bursts::is_canceled(&mut respond) {
         return;
     }
-    let ConnectionContext { http, bodies, windows, inflating, watches, outlasts_outage, has_snapshot } =
-        connection_context;
-    let HttpContext { dispatcher, config, info, account, .. } = http;
+    let HttpContext { dispatcher, info, account, .. } = &connection.http;
     let (head, body) = request.into_parts();
     let headers = CallHeaders::of(&head.headers);
     let answer_type = headers.answer_type();
+
     let is_page = match info.serves {
         PortContent::Everything => info.is_secure && answer_type.is_none(),
         PortContent::Calls | PortContent::Diagnosis => false,
         PortContent::Pages | PortContent::Metrics => true,
     };
     if is_page {
-        let body = WideningBody::new(bodies.add(body), windows);
-        return http2::begin(http.clone(), Request::from_parts(head, body), respond);
+        let body = WideningBody::new(connection.bodies.add(body), &connection.windows);
+        return http2::begin(connection.http.clone(), Request::from_parts(head, body), respond);
     }
     // This call has crossed the GOAWAY. A refused stream was certainly not executed, so clients repeat even a write.
-    if !outlasts_outage && dispatcher.context.core.lifecycle.outages.is_silent() {
+    if !connection.outlasts_outage && dispatcher.context.core.lifecycle.outages.is_silent() {
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
     }
-    let mut respond = Responder::new(respond, answer_type, account, CallRecord::new(Some(Rc::clone(info))));
+
+    let respond = Responder::new(respond, answer_type, account, CallRecord::new(Some(Rc::clone(info))));
+    begin_call(connection, &head, &headers, body, respond, context);
+}
+
+/// Checks the headers of a gRPC call, and starts it.
+#[inline]
+fn begin_call(
+    connection: &ConnectionContext,
+    head: &Parts,
+    headers: &CallHeaders<'_>,
+    body: RecvStream,
+    mut respond: Responder,
+    context: &mut Context<'_>,
+) {
+    let ConnectionContext { http, bodies, windows, inflating, watches, has_snapshot, .. } = connection;
+    let HttpContext { dispatcher, config, info, account, .. } = http;
+    let CallContext { core, replies, .. } = &*dispatcher.context;
     let timeout = match headers.check(&head.method) {
         Ok(timeout) => timeout,
         Err((http_status, status)) => return respond.abort(http_status, &status),
     };
-    // In gRPC a query is part of the path, and no method has one.
-    let path = head.uri.path_and_query().map_or("", |path| path.as_str());
-    let ticketed = tickets::method_with_ticket(path);
-    let Some(method) = ticketed.or_else(|| GrpcMethod::from_path(path)) else {
-        return respond.fail(&Status::unimplemented(path, GrpcMethod::has_service));
+    let (method, has_ticket) = match find_method(info.serves, head, headers, &mut respond) {
+        Ok(found) => found,
+        Err(status) => return respond.fail(&status),
     };
-    if ticketed.is_some() {
-        respond.mark_errors(false);
-    }
-    if info.serves == PortContent::Diagnosis && !is_served_at_start(method) {
-        return respond.fail(&Status::new(Code::Unavailable, "this connection serves only the diagnosis"));
-    }
-    if headers.client_api_version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
-        return respond.fail(&EtcdError::InvalidClientAPIVersion.into());
-    }
-    dispatcher
-        .context
-        .core
-        .metrics
-        .client_requests
-        .count(method, headers.client_api_version.map(HeaderValue::as_bytes));
+    core.metrics.client_requests.count(method, headers.client_api_version.map(HeaderValue::as_bytes));
     respond.add_to_record(|record| record.trace = dispatcher.begin_trace(method, &head.headers));
-    let deadline = timeout.map(|timeout| Instant::now() + timeout);
-    let require_leader = headers.requires_leader();
-    let library = headers.library();
-    let streaming = method.is_streaming();
-    let body = if streaming { bodies.add(body) } else { Body::read_without_pause(body) };
-    let frames = MessageFrames::new(config.message_bytes_max, headers.encoding, !streaming);
-    let mut messages = MessageReader::new(WideningBody::new(body, windows), frames, account, inflating);
-    if account.is_full() {
-        dispatcher.context.replies.fail(method, respond, EtcdError::RequestTooManyRequests);
-        tokio::task::spawn_local(await_request_end(messages));
-        return;
-    }
-    // Authentication may be enabled while a stream is open; a unary call ends before.
-    let mut credentials = match streaming || dispatcher.context.callers.are_checked() {
-        true => Credentials::of_call(&head.headers, info.client_certificate_common_name.as_ref()),
-        false => Credentials::default(),
+
+    let body = if method.is_streaming() { bodies.add(body) } else { Body::read_without_pause(body) };
+    let frames = MessageFrames::new(config.message_bytes_max, headers.encoding, !method.is_streaming());
+    let messages = MessageReader::new(WideningBody::new(body, windows), frames, account, inflating);
+    let call = match accept_call(http, method, timeout, head, headers) {
+        Ok(call) => call,
+        Err(status) => {
+            replies.fail(method, respond, status);
+            tokio::task::spawn_local(await_request_end(messages));
+            return;
+        }
     };
-    if headers.browser.is_some() {
-        credentials = match http.admit_call(http.admission(&head), method, credentials) {
-            Ok(credentials) => credentials,
-            Err(status) => {
-                dispatcher.context.replies.fail(method, respond, status);
-                tokio::task::spawn_local(await_request_end(messages));
-                return;
-            }
-        };
-    }
+
     if headers.wants_floor.is_some() {
-        give_floor(&dispatcher.context.core, &mut respond);
+        give_floor(core, &mut respond);
     }
-    let call = Call {
-        method,
-        deadline,
-        credentials,
-        identity: None,
-        require_leader,
-        library,
-        client: info.remote,
-        ticket: None,
-    };
     if method == GrpcMethod::Snapshot {
         has_snapshot.set(true);
     }
-    if streaming {
-        return dispatcher.begin_stream(call, messages, respond, watches);
+    match method.is_streaming() {
+        true => dispatcher.begin_stream(call, messages, respond, watches),
+        false => receive_unary(connection, call, has_ticket, messages, respond, context),
     }
-    match messages.poll_message(context) {
-        Poll::Ready(message) => {
-            begin_unary(dispatcher, call, ticketed.is_some(), message, respond);
-            if !messages.is_at_end() {
-                tokio::task::spawn_local(await_request_end(messages));
+}
+
+/// The method that a call names, and whether its request begins with a ticket.
+#[inline]
+fn find_method(
+    serves: PortContent,
+    head: &Parts,
+    headers: &CallHeaders<'_>,
+    respond: &mut Responder,
+) -> Result<(GrpcMethod, bool), Status> {
+    // In gRPC a query is part of the path, and no method has one.
+    let path = head.uri.path_and_query().map_or("", |path| path.as_str());
+    let ticketed = tickets::method_with_ticket(path);
+    let method = ticketed.or_else(|| GrpcMethod::from_path(path));
+    let method = method.ok_or_else(|| Status::unimplemented(path, GrpcMethod::has_service))?;
+    if ticketed.is_some() {
+        respond.mark_errors(false);
+    }
+
+    if serves == PortContent::Diagnosis && !is_served_at_start(method) {
+        return Err(Status::new(Code::Unavailable, "this connection serves only the diagnosis"));
+    }
+    if headers.client_api_version.is_some_and(|version| str::from_utf8(version.as_bytes()).is_err()) {
+        return Err(EtcdError::InvalidClientAPIVersion.into());
+    }
+    Ok((method, ticketed.is_some()))
+}
+
+/// The call that these headers describe, unless its connection is full, or its web page may not make it.
+#[inline]
+fn accept_call(
+    http: &HttpContext,
+    method: GrpcMethod,
+    timeout: Option<Duration>,
+    head: &Parts,
+    headers: &CallHeaders<'_>,
+) -> Result<Call, Status> {
+    if http.account.is_full() {
+        return Err(EtcdError::RequestTooManyRequests.into());
+    }
+
+    // Authentication may be enabled while a stream is open; a unary call ends before.
+    let mut credentials = match method.is_streaming() || http.dispatcher.context.callers.are_checked() {
+        true => Credentials::of_call(&head.headers, http.info.client_certificate_common_name.as_ref()),
+        false => Credentials::default(),
+    };
+    if headers.browser.is_some() {
+        credentials = http.admit_call(http.admission(head), method, credentials)?;
+    }
+    Ok(Call {
+        method,
+        deadline: timeout.map(|timeout| Instant::now() + timeout),
+        credentials,
+        identity: None,
+        require_leader: headers.requires_leader(),
+        library: headers.library(),
+        client: http.info.remote,
+        ticket: None,
+    })
+}
+
+/// Reads the request of a unary call, and starts the call. If the request has arrived already, that needs no task.
+#[inline]
+fn receive_unary(
+    connection: &ConnectionContext,
+    call: Call,
+    has_ticket: bool,
+    mut messages: MessageReader,
+    mut respond: Responder,
+    context: &mut Context<'_>,
+) {
+    if let Poll::Ready(message) = messages.poll_message(context) {
+        begin_unary(&connection.http.dispatcher, call, has_ticket, message, respond);
+        if !messages.is_at_end() {
+            tokio::task::spawn_local(await_request_end(messages));
+        }
+        return;
+    }
+
+    let dispatcher = Rc::clone(&connection.http.dispatcher);
+    let mut messages = messages.pausable(&connection.bodies);
+    tokio::task::spawn_local(async move {
+        let message = tokio::select! {
+            message = respond.unless_canceled(poll_fn(|context| messages.poll_message(context))) => {
+                message.unwrap_or_else(|| Some(Err(Status::canceled())))
             }
-        }
-        Poll::Pending => {
-            let dispatcher = Rc::clone(dispatcher);
-            let mut messages = messages.pausable(bodies);
-            tokio::task::spawn_local(async move {
-                let message = tokio::select! {
-                    message = respond.unless_canceled(poll_fn(|context| messages.poll_message(context))) => {
-                        message.unwrap_or_else(|| Some(Err(Status::canceled())))
-                    }
-                    () = deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
-                };
-                // As in etcd, the time until a request has arrived does not count: any client could otherwise fill the
-                // list of the slowest requests.
-                respond.add_to_record(|record| record.began = Instant::now());
-                begin_unary(&dispatcher, call, ticketed.is_some(), message, respond);
-                await_request_end(messages).await;
-            });
-        }
-    }
+            () = deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
+        };
+        // As in etcd, the time until a request has arrived does not count: any client could otherwise fill the list of
+        // the slowest requests.
+        respond.add_to_record(|record| record.began = Instant::now());
+        begin_unary(&dispatcher, call, has_ticket, message, respond);
+        await_request_end(messages).await;
+    });
 }
 
 /// Starts a unary call whose request has arrived. `message` is `None` if the call has no request.

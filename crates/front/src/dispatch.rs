@@ -1,8 +1,8 @@
 //! Decides whether a call may be served, and passes it to the handler that [`Route`] names for its method.
 //!
-//! A unary call passes these steps: `authorize` checks that the member can serve it, `identify` finds out who is
-//! calling, `admit` checks that caller's permission, and `dispatch` starts the handler. Before all of
-//! them, the member may [send the call on](sending_on).
+//! A unary call passes these steps: `serve_if_able` checks the member's state, `identify` finds out who is calling,
+//! `dispatch_if_permitted` checks that caller's permission, and `dispatch` starts the handler. Before all of them, the
+//! member may [send the call on](sending_on).
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -73,7 +73,7 @@ impl Dispatcher {
                     return self.context.replies.fail(call.method, respond, EtcdError::RequestTooManyRequests);
                 }
                 match sending_on::hold_time(&self.context.core, &call, &message) {
-                    None => self.authorize(call, message, respond),
+                    None => self.serve_if_able(call, message, respond),
                     Some(hold) => self.send_on(hold, call, message, respond),
                 }
             }
@@ -90,14 +90,14 @@ impl Dispatcher {
             let CallContext { core, replies, .. } = &*this.context;
             let recovery = respond.unless_canceled(sending_on::wait_for_recovery(core, hold)).await;
             match recovery.unwrap_or_else(|| Err(Status::canceled())) {
-                Ok(()) => this.authorize(call, message, respond),
+                Ok(()) => this.serve_if_able(call, message, respond),
                 Err(status) => replies.fail(call.method, respond, status),
             }
         });
     }
 
-    /// Checks whether this member can serve a unary call and who is calling, then dispatches the call.
-    fn authorize(self: &Rc<Self>, mut call: Call, message: Bytes, respond: Responder) {
+    /// Refuses a unary call that this member cannot serve in its present state, and passes any other on.
+    fn serve_if_able(self: &Rc<Self>, mut call: Call, message: Bytes, respond: Responder) {
         // A member that has lost its files knows no leader, but an operator must be able to log in at that member
         // to save its data.
         if call.method == M::Authenticate && self.context.core.status.is_isolated() {
@@ -137,7 +137,7 @@ impl Dispatcher {
             return self.dispatch(call, message, respond);
         }
         if let Some(identity) = self.context.callers.identify_known(&call.credentials) {
-            return self.admit(call, identity, Duration::ZERO, message, respond);
+            return self.dispatch_if_permitted(call, identity, Duration::ZERO, message, respond);
         }
         let this = Rc::clone(self);
         spawn_counted(&Rc::clone(respond.account()), async move {
@@ -148,14 +148,14 @@ impl Dispatcher {
                 false => respond.unless_canceled(callers.identify(&call.credentials)).await,
             };
             match identity {
-                Some(identity) => this.admit(call, identity, began.elapsed(), message, respond),
+                Some(identity) => this.dispatch_if_permitted(call, identity, began.elapsed(), message, respond),
                 None => replies.fail(call.method, respond, Status::canceled()),
             }
         });
     }
 
     /// Dispatches a call if its caller may make it. `waited` is how long it took to identify the caller.
-    fn admit(
+    fn dispatch_if_permitted(
         self: &Rc<Self>,
         mut call: Call,
         identity: Result<Option<Identity>, EtcdError>,
@@ -269,7 +269,7 @@ impl Dispatcher {
         message: &Bytes,
         respond: &mut Responder,
     ) -> Result<Bytes, Status> {
-        let begin = |part, message, respond| self.authorize(part, message, respond);
+        let begin = |part, message, respond| self.serve_if_able(part, message, respond);
         let parts = Parts::new(&begin, &self.watch, call, respond);
         let result = match method {
             CompositeMethod::Lock => lock::lock(&parts, message, respond).await,
@@ -400,7 +400,7 @@ impl Dispatcher {
             S::RangeStream => range_stream::serve(&self.context, &call, messages, respond).await,
             S::Snapshot => snapshot::serve(core, &self.resources.databases, replies, &call, messages, respond).await,
             S::Observe => {
-                let begin = |part, message, respond| self.authorize(part, message, respond);
+                let begin = |part, message, respond| self.serve_if_able(part, message, respond);
                 let parts = Parts::new(&begin, &self.watch, &call, &respond);
                 election::observe(&parts, replies, messages, respond).await;
             }
