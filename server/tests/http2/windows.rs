@@ -273,11 +273,12 @@ fn observers_that_do_not_read_share_the_leaders_value_and_block_no_other_call() 
     const OBSERVERS: u32 = 150;
     const VALUE_BYTES: usize = 1_000_000;
     let member = small_member();
-    kvorum_testkit::run(async { member.client().put("election/leader", vec![7; VALUE_BYTES]).await });
+    kvorum_testkit::run(async {
+        member.client().put("election/leader", vec![7; VALUE_BYTES]).await;
+    });
 
     // Each stream gets HTTP/2's default window, of which the client gives nothing back.
     let mut client = Client::connect_to(member.url().trim_start_matches("http://"));
-    client.send(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
     let request = frame_of(&LeaderRequest { name: "election".into() });
     for stream in (0..OBSERVERS).map(|number| 2 * number + 1) {
         client.send_bytes(&open_path(stream, "/v3electionpb.Election/Observe"));
