@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::tickets::{Ticket, path_with_ticket};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::classify;
 use super::hedging::{Attempt, Hedger};
@@ -161,11 +161,17 @@ impl<'a> Write<'a> {
         self.hedger.race(&member, head, first, until_late, Member::with_recent_floor).await.unwrap_or(member)
     }
 
-    /// Sends the write to `member`, and to another one as well if `member` is late.
+    /// Sends the write to `member`, and to another one as well if `member` is sick. A member whose disk stalls still
+    /// answers many calls, so only a write or a linearizable read is a sign of health.
     async fn send_and_hedge(&self, member: &Member, head: &CallHead, ticket: Ticket) -> Ending {
         let until_late = async {
-            let sending_time = TIME_PER_BYTE.saturating_mul(u32::try_from(self.message.len()).unwrap_or(u32::MAX));
-            sleep(self.hedger.budget.prompt_answer_time().max(2 * member.tickets().write_time()) + sending_time).await;
+            sleep(TIME_PER_BYTE.saturating_mul(u32::try_from(self.message.len()).unwrap_or(u32::MAX))).await;
+            let time = self.hedger.budget.prompt_answer_time().max(2 * member.tickets().write_time());
+
+            // A healthy follower can lose a write on the way to its leader. Half of the caller's time is left for that.
+            let time_left = head.deadline.map_or(Duration::MAX, |deadline| deadline - Instant::now());
+            let until_sick = self.hedger.until_sick(member, head, time, |member| member.tickets().last_in_step());
+            drop(timeout(time.max(time_left / 2), until_sick).await);
         };
         let repeat = |other| async move { self.send(&other, head, Ticket { is_repetition: true, ..ticket }).await };
         self.hedger.race(member, head, self.send(member, head, ticket), until_late, repeat).await

@@ -1,5 +1,8 @@
-//! Sends a call whose member is late to a second member too. The first attempt goes on, because its member may only be
-//! slow, or the only one that can tell a write's outcome. Only members that take tickets get such calls.
+//! Sends a call whose member seems sick to a second member too. The first attempt goes on, because its member may be
+//! the only one that can tell a write's outcome. Only members that take tickets get such calls.
+//!
+//! A late answer alone is no reason. In a slow cluster, the copy would add to the load, and whichever member lost the
+//! race would be avoided.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -53,10 +56,10 @@ impl Hedger<'_> {
         head.endpoint.is_none() && self.pool.endpoint_count() > 1
     }
 
-    /// Makes an attempt of a call that is safe to repeat. A read may rightly take long, so it is late only when its
-    /// member [is silent](Self::until_silent).
+    /// Makes an attempt of a call that is safe to repeat. Its response may wait behind others on the connection, so any
+    /// received byte is a sign of health.
     pub(super) async fn read(self, head: CallHead, message: &Bytes) -> Result<Bytes> {
-        let (began, head) = (Instant::now(), &head);
+        let head = &head;
         let member = self.pool.member_for(head).await.map_err(classify)?;
         let send = |member: Member| async move {
             self.pool.unary_at(&member, head.clone(), message.clone()).await.map_err(|(failure, _)| classify(failure))
@@ -65,25 +68,39 @@ impl Hedger<'_> {
             return send(member).await;
         }
 
-        self.race(&member, head, send(member.clone()), self.until_silent(&member, head, began), send).await
+        let until_sick = self.until_sick(&member, head, self.budget.prompt_answer_time(), Member::last_received);
+        self.race(&member, head, send(member.clone()), until_sick, send).await
     }
 
-    /// Completes when `member` has sent nothing for the time of a prompt answer. After half of that time, it gets a
-    /// small linearizable read, which it answers if it is only busy with a long call. One such read serves all calls.
-    async fn until_silent(self, member: &Member, head: &CallHead, began: Instant) {
+    /// Completes when `member` has given no sign of health for `time`. After half of that time, it gets a small
+    /// linearizable read, which it answers if it is in step with the cluster. One such read serves all calls.
+    pub(super) async fn until_sick(
+        self,
+        member: &Member,
+        head: &CallHead,
+        time: Duration,
+        last_sign: fn(&Member) -> Instant,
+    ) {
+        let began = Instant::now();
         loop {
-            let (since, time) = (member.last_received().max(began), self.budget.prompt_answer_time());
+            let since = last_sign(member).max(began);
+            let has_no_sign = || last_sign(member) <= since;
             sleep_until(since + time / 2).await;
-            if member.last_received() <= since && member.tickets().claim_check(time / 2) {
+
+            // This process may have woken late, which must not shorten the member's time.
+            let deadline = Instant::now() + time / 2;
+            if has_no_sign() && member.tickets().claim_check(time / 2) {
                 let head = CallHead { path: method::MEMBER_LIST.path, require_leader: false, ..head.clone() };
                 let request = MemberListRequest { linearizable: true }.encode_to_vec().into();
-                drop(timeout_at(since + time, member.ask(&head, request)).await);
+                if let Ok(Ok(_)) = timeout_at(deadline, member.ask(&head, request)).await {
+                    member.tickets().record_in_step();
+                }
             }
 
-            if member.last_received() <= since {
-                sleep_until(since + time).await;
+            if has_no_sign() {
+                sleep_until(deadline).await;
             }
-            if member.last_received() <= since {
+            if has_no_sign() {
                 return;
             }
         }

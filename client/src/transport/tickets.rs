@@ -1,5 +1,5 @@
 //! What one connection knows about writes with [tickets](kvorum_api::tickets). Its member gives a floor with the answer
-//! to any call that asks for one. etcd and older members give none.
+//! to any call that asks for one. etcd gives none.
 //!
 //! A proxy that routes by path may pass floors on, but answer the methods for tickets itself, with a status such as
 //! 503. That status can also hide an execution, so the write could neither succeed nor go on without its ticket. So
@@ -64,6 +64,8 @@ struct State {
     last_id: WriteId,
     /// How long the member took for the last write that it has answered.
     write_time: Duration,
+    /// When the member last showed that it is in step with its cluster.
+    in_step_at: Instant,
     /// Whether this member lost the race for a repeated call to another member, and has answered no call since.
     is_outrun: bool,
     /// When a late call last checked whether the member still answers.
@@ -82,6 +84,7 @@ impl Tickets {
             ask_at: Instant::now(),
             last_id,
             write_time: Duration::ZERO,
+            in_step_at: Instant::now(),
             is_outrun: false,
             checked_at: None,
         };
@@ -179,7 +182,18 @@ impl Tickets {
     }
 
     pub fn record_write(&self, write_time: Duration) {
-        self.state.lock().write_time = write_time;
+        let mut state = self.state.lock();
+        (state.write_time, state.in_step_at) = (write_time, Instant::now());
+    }
+
+    /// Records that the member has answered a linearizable read.
+    pub fn record_in_step(&self) {
+        self.state.lock().in_step_at = Instant::now();
+    }
+
+    /// When the member last answered a write, or the read that checks it.
+    pub fn last_in_step(&self) -> Instant {
+        self.state.lock().in_step_at
     }
 
     pub fn write_time(&self) -> Duration {

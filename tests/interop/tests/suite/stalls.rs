@@ -7,6 +7,7 @@ mod leases;
 mod long_work;
 mod messages;
 mod recovery;
+mod second_copies;
 mod sending_on;
 mod stops;
 mod tokens;
