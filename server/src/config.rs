@@ -260,17 +260,7 @@ impl Command {
 
 /// Parses a command line (without the program name) and the environment.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Command, Failure> {
-    parse_for_start(arguments, environment).map(Command::new).map_err(|rejection| rejection.failure)
-}
-
-/// Parses the settings of a start, with the checks that only the server can make.
-#[doc(hidden)]
-#[allow(clippy::result_large_err, reason = "a process parses its settings once")]
-pub fn parse_for_start(
-    arguments: &[String],
-    environment: &[(String, String)],
-) -> Result<kvorum_config::Command, Rejection> {
-    parse_with_mistake(arguments, environment, crate::trial_start::check)
+    kvorum_config::parse(arguments, environment).map(Command::new)
 }
 
 /// Parses the content of a configuration file; `path` is only used in messages.

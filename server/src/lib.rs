@@ -53,7 +53,6 @@ pub mod embed;
 pub mod fuzz_entry;
 mod limits;
 pub mod start;
-mod trial_start;
 
 #[doc(inline)]
 pub use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};

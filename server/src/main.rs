@@ -119,7 +119,7 @@ fn run_command() -> ExitCode {
     if arguments.iter().any(is_check) && !arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
         return check(&arguments.into_iter().filter(|argument| !is_check(argument)).collect::<Vec<_>>(), &environment);
     }
-    match kvorum_server::config::parse_for_start(&arguments, &environment) {
+    match kvorum_config::parse_with_mistake(&arguments, &environment) {
         Ok(Command::Version) => print(&config::version_text()),
         Ok(Command::Help) => {
             eprint!("{}", config::USAGE);

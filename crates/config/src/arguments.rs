@@ -11,7 +11,9 @@ use super::packages::names_package;
 use super::setting::{Setting, Unused};
 use super::spelling::flag_of_variable;
 use super::value_error::ValueError;
-use super::variable_names::{BORROWING_FLAGS, etcd_name, is_flag_of_etcd, kvorum_name, unknown_variable, variable_of};
+use super::variable_names::{
+    etcd_name, is_flag_of_etcd, kvorum_name, unknown_variable, unrecognized_variable, variable_of,
+};
 use super::{ArchiveConfig, ConfigError, Failure, Mistake, Notice, Password};
 use kvorum_base::golang::quote;
 use kvorum_base::shell::{KEPT_QUOTES, between_quotes};
@@ -68,12 +70,10 @@ pub(super) struct Values {
     /// Flags that were given by a name from an older etcd.
     pub old_names: Vec<OldName>,
     /// Environment variables and settings of a file that have a name from an older etcd, with their values.
-    /// [`tentative`](super::tentative::old_names) applies them later.
+    /// [`tentative`](old_names::tentative) applies them later.
     pub tentative_old_names: Vec<(OldName, String)>,
     /// The settings of the command line, in their order.
     pub arguments: Vec<Setting>,
-    /// The variables that [`tentative`](super::tentative) applies later.
-    pub tentative: Vec<Setting>,
     pub unused: Vec<Unused>,
     /// The first argument that is not a flag, if any.
     pub stray: Option<String>,
@@ -90,7 +90,6 @@ impl Values {
             old_names: Vec::new(),
             tentative_old_names: Vec::new(),
             arguments: Vec::new(),
-            tentative: Vec::new(),
             unused: Vec::new(),
             stray: None,
             root_password: None,
@@ -202,12 +201,6 @@ impl Values {
             used.insert(variable);
         }
 
-        for flag in BORROWING_FLAGS {
-            let variable = etcd_name(flag.name);
-            let Some(value) = value_of(&variable) else { continue };
-            self.tentative.push(Setting::variable(flag, &variable, value));
-            used.insert(variable);
-        }
         for old in old_names::all() {
             let variable = etcd_name(old.name);
             let Some(value) = value_of(&variable) else { continue };
@@ -251,11 +244,14 @@ impl Values {
         }
     }
 
-    /// Records the variables of flags that are empty. As in etcd, an empty variable sets nothing.
+    /// Records the empty variables of flags, also those with etcd's prefix by mistake. As in etcd, an empty variable
+    /// sets nothing.
     pub fn record_empty_variables(&mut self, environment: &[(String, String)]) {
         for (name, _) in environment.iter().filter(|(_, value)| value.is_empty()) {
-            let borrower = || BORROWING_FLAGS.into_iter().find(|flag| etcd_name(flag.name) == *name);
-            let flag = FLAGS.iter().copied().find(|flag| variable_of(flag.name) == *name).or_else(borrower);
+            let is_named = |flag: &Flag| {
+                variable_of(flag.name) == *name || (flag.rejects_etcd_prefix() && etcd_name(flag.name) == *name)
+            };
+            let flag = FLAGS.iter().copied().find(is_named);
             self.unused.extend(flag.map(|flag| Setting::variable(flag, name, "").unused(Reason::Empty, None)));
         }
     }
@@ -360,10 +356,8 @@ fn quoted_variable(variable: &str) -> Notice {
 
 /// The warning about a variable that has set no flag, if it begins with `ETCD_` or is named after a flag.
 fn unused_variable(variable: &str, value: &str) -> Option<Notice> {
-    if variable.starts_with("ETCD_") {
-        // Only the name is logged, because the value may be a secret of another program.
-        let fields = vec![("environment-variable", LogValue::text(variable))];
-        return Some(Notice::new(Level::Warn, "unrecognized environment variable", fields));
+    if let Some(notice) = unrecognized_variable(variable) {
+        return Some(notice);
     }
 
     let flag = FLAGS.iter().find(|flag| kvorum_name(flag.name) == variable && !value.is_empty())?;

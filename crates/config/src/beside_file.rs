@@ -11,8 +11,7 @@ use super::old_names;
 use super::packages::names_package;
 use super::setting::Setting;
 use super::spelling::flag_of_variable;
-use super::variable_names::unknown_variable;
-use super::variable_names::{BORROWING_FLAGS, etcd_name, variable_of};
+use super::variable_names::{etcd_name, unknown_variable, unrecognized_variable, variable_of};
 use super::{Failure, Notice};
 
 const FILE_FIRST: &str = "the configuration file has precedence";
@@ -52,8 +51,6 @@ pub(super) fn apply(
         notices.extend(notice.clone());
         let Some(setting) = setting_of(name, text) else { continue };
         let flag = setting.flag;
-        let is_binding = *name == variable_of(flag.name);
-        let is_borrowed = *name == etcd_name(flag.name) && flag.is_in(&BORROWING_FLAGS);
         let mut ignore = |reason: &str| {
             notices.push(ignored_variable(name, reason.to_owned()));
             notices.last().cloned()
@@ -63,13 +60,12 @@ pub(super) fn apply(
             (Reason::OverriddenByFlag, notice)
         } else if !is_own(&flag) {
             (Reason::BesideFile, notice)
-        } else if !is_binding && !is_borrowed {
-            (Reason::WrongName, notice)
+        } else if *name != variable_of(flag.name) {
+            let unrecognized = unrecognized_variable(name);
+            notices.extend(unrecognized.clone());
+            (Reason::WrongName, notice.or(unrecognized))
         } else if of_file.is_given(&flag) {
             (Reason::OverriddenByFile, ignore(FILE_FIRST))
-        } else if is_borrowed {
-            values.tentative.push(setting);
-            continue;
         } else if values.is_given(&flag) {
             (Reason::OverriddenByFlag, ignore(&format!("--{} has precedence", flag.name)))
         } else if names_package(&flag, text) {

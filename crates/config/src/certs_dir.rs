@@ -63,19 +63,6 @@ pub(super) fn has_other_tls(values: &Values) -> bool {
     [CLIENT_FLAGS, PEER_FLAGS].iter().any(|side| side.has_certificate(values))
 }
 
-/// Checks that the certificate, key and CA files that [`apply`] has chosen can be opened.
-pub(super) fn check_files(values: &Values) -> Result<(), ConfigError> {
-    if values.get(&flags::CERTS_DIR).is_empty() {
-        return Ok(());
-    }
-    for path in [flags::CERT_FILE, flags::KEY_FILE, flags::TRUSTED_CA_FILE].map(|flag| values.get(&flag)) {
-        if let Err(reason) = std::fs::File::open(&path) {
-            return error(format!("open {path}: {}", golang::io_error_text(&reason)));
-        }
-    }
-    Ok(())
-}
-
 fn secure_urls(values: &mut Values) -> Result<(), ConfigError> {
     let secured = |urls: &str| urls.replace("http://", "https://");
     for flag in &URL_FLAGS {

@@ -4,9 +4,9 @@
 //! `flags` declares the flags, `types` has the settings, `parsing` fills the settings from the flags, and `validation`
 //! checks them.
 //!
-//! A variable that etcd would ignore is `tentative`, and applies only if the member can start with it. A setting that
-//! guards access or data and is not in effect is a [`Misconfiguration`], which stops the start if the member would lack
-//! authentication, TLS or encryption. All log lines about settings are a [`Notice`], because logging is not set up yet.
+//! A setting that guards access or data and is not in effect is a [`Misconfiguration`], which stops the start if the
+//! member would lack authentication, TLS or encryption. All log lines about settings are a [`Notice`], because logging
+//! is not set up yet.
 //!
 //! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the folder of
 //! `--certs-dir`, and the machine's address and memory if a default depends on them. Before it applies a setting with
@@ -44,7 +44,6 @@ mod parsing;
 mod review;
 mod setting;
 mod spelling;
-mod tentative;
 mod tls;
 mod types;
 mod validation;
@@ -68,7 +67,6 @@ pub use kvorum_telemetry::traces::TracesConfig;
 pub use misconfiguration::Misconfiguration;
 pub use parsing::{Command, config_file, parse, parse_text, parse_with_mistake};
 pub use spelling::similar_flag;
-pub use tentative::StartCheck;
 pub use tls::is_secure;
 pub use types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, Password, RequestsConfig, StoreConfig};
 pub use variable_names::is_variable;

@@ -30,7 +30,7 @@ pub struct Misconfiguration {
     pub(super) flag: &'static str,
     pub(super) source: Source,
     pub(super) reason: Reason,
-    /// The member would lack authentication, TLS or encryption that the setting asks for.
+    /// The member would lack a protection that the setting asks for, and must not run without it.
     pub(super) stops_start: bool,
 }
 
@@ -60,8 +60,6 @@ pub(super) enum Reason {
     TakenAsValueOf(&'static str),
     /// A switch was followed by `true` or `false` as an argument of its own.
     SeparateValue,
-    /// A tentative setting would have stopped the start, for this reason.
-    Unusable(String),
     Empty,
     /// The setting adjusts the flag with this name, which is missing.
     Needs(&'static str),
@@ -130,7 +128,6 @@ impl Misconfiguration {
             Reason::InLaterDocument => format!("{given} is ignored, because only the first YAML document is read"),
             Reason::TakenAsValueOf(other) => format!("{given} is not set: it was taken as the value of --{other}"),
             Reason::SeparateValue => format!("{given} takes no value after a space"),
-            Reason::Unusable(reason) => format!("{given} is ignored, because it would stop the start: {reason}"),
             Reason::Empty => format!("{given} is empty, so it protects nothing"),
             Reason::Needs(other) => format!("{given} has no effect without --{other}"),
             Reason::LifetimeOfOtherTokens => format!("{given} does not set the lifetime of this kind of token"),
@@ -168,7 +165,9 @@ impl Misconfiguration {
         };
         match (&self.reason, &self.source) {
             (Reason::WrongName, Source::Flag) => format!("write --{flag}"),
-            (Reason::WrongName, Source::Variable(_)) => format!("rename it to {}", variable_of(flag)),
+            (Reason::WrongName, Source::Variable(_)) => {
+                format!("rename it to {}, or unset it if it belongs to another program", variable_of(flag))
+            }
             (Reason::WrongName, Source::File { .. }) => in_file(),
             (Reason::BesideFile, _) => format!("{}, or remove {}", in_file(), Given(self)),
             (Reason::Repeated, _) => "give it once; a list has all its values in one place".to_owned(),
@@ -178,10 +177,6 @@ impl Misconfiguration {
                 format!("give --{other} its value, and --{flag} as an argument of its own")
             }
             (Reason::SeparateValue, _) => format!("write --{flag}=true or --{flag}=false"),
-            (Reason::Unusable(_), Source::Variable(name)) if *name != variable_of(flag) => {
-                format!("if it is meant for Kvorum, correct it and rename it to {}; else unset it", variable_of(flag))
-            }
-            (Reason::Unusable(_), _) => "correct the settings, or remove this one".to_owned(),
             (Reason::Empty, _) => "give it a value, or remove it".to_owned(),
             (Reason::LifetimeOfOtherTokens, _) => {
                 "write --auth-token-ttl=SECONDS for simple tokens, and ttl=DURATION in --auth-token for jwt".to_owned()

@@ -1,5 +1,5 @@
 //! Recognizes the name of a download in `ETCD_ARCHIVE` or `KVORUM_ARCHIVE`, where installation scripts keep it.
-//! Such a name is also a valid name of a folder, so the member would start and write its archive there.
+//! Such a name asks for no backup, although it is also a valid name of a folder.
 
 use std::path::Path;
 

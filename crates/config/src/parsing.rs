@@ -19,9 +19,9 @@ use super::types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig,
 use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
-    Misconfiguration, Mistake, Notice, ProposalLimits, Rejection, StartCheck, TracesConfig,
-    WATCH_PROGRESS_INTERVAL_MIN, archive, beside_file, bitnami, certs_dir, default_host, error, file, limits, logging,
-    nonzero_or, notices, review, tentative, tls,
+    Misconfiguration, Mistake, Notice, ProposalLimits, Rejection, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive,
+    beside_file, bitnami, certs_dir, default_host, error, file, limits, logging, nonzero_or, notices, old_names,
+    review, tls,
 };
 
 /// The largest size of a configuration file. A larger file was named by mistake, and may be a snapshot.
@@ -40,16 +40,11 @@ pub enum Command {
 
 /// Parses a command line (without the program name) and the environment.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Command, Failure> {
-    parse_with_mistake(arguments, environment, |_| Ok(())).map_err(|rejection| rejection.failure)
+    parse_with_mistake(arguments, environment).map_err(|rejection| rejection.failure)
 }
 
-/// Like [`parse`], but a rejection also names the [`Mistake`], so that the caller can give advice. `start_check` is
-/// used to try out the settings that must not stop a start, such as `ETCD_ARCHIVE`.
-pub fn parse_with_mistake(
-    arguments: &[String],
-    environment: &[(String, String)],
-    start_check: StartCheck,
-) -> Result<Command, Rejection> {
+/// Like [`parse`], but a rejection also names the [`Mistake`], so that the caller can give advice.
+pub fn parse_with_mistake(arguments: &[String], environment: &[(String, String)]) -> Result<Command, Rejection> {
     let mut values = Values::defaults();
     match values.read_arguments(arguments) {
         Ok(()) => {}
@@ -78,7 +73,6 @@ pub fn parse_with_mistake(
         let (mut of_file, extras) = read_content(&path, &read_file(&path)?, &mut notices)?;
         of_file.root_password = values.root_password.take();
         beside_file::apply(&mut of_file, &path, values, &environment, &mut notices)?;
-        notices.extend(tentative::apply(&mut of_file, &extras, start_check));
         if let Err(error) = demands.check_data_dir(of_file.data_dir()) {
             return Err(Failure::refused(error.to_string(), notices).into());
         }
@@ -95,9 +89,7 @@ pub fn parse_with_mistake(
         !special
     });
     values.read_environment(&environment, &mut notices)?;
-    let extras = file::FileOnlySettings::default();
-    notices.extend(tentative::apply(&mut values, &extras, start_check));
-    finish(values, &extras, notices)
+    finish(values, &file::FileOnlySettings::default(), notices)
 }
 
 /// The path from `--config-file` or `ETCD_CONFIG_FILE`.
@@ -149,7 +141,7 @@ fn read_content(
 
 fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<Notice>) -> Result<Command, Rejection> {
     notices.extend(notices::deprecations(&values));
-    notices.extend(tentative::old_names::apply(&mut values, extras));
+    notices.extend(old_names::tentative::apply(&mut values, extras));
     let mut log = LogConfig::default();
     let prepared = logging::config(&values).and_then(|configured| {
         log = configured;

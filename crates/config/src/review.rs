@@ -2,7 +2,8 @@
 //!
 //! The readers of flags, variables and files only record what they did not apply. One rule here judges all of that: a
 //! setting is a misconfiguration if it asks for a protection, and its flag ends up with another value. If that
-//! leaves the member without authentication, TLS or encryption, the misconfiguration stops the start.
+//! leaves the member without authentication, TLS or encryption, the misconfiguration stops the start. So does a
+//! setting of the archive or the audit log with etcd's prefix, such as `ETCD_ARCHIVE` for `KVORUM_ARCHIVE`.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +17,7 @@ use super::misconfiguration::{Misconfiguration, Reason, Source};
 use super::packages::names_package;
 use super::setting::{Setting, Unused};
 use super::tls::{CLIENT_FLAGS, PEER_FLAGS, TlsFlags};
-use super::variable_names::variable_of;
+use super::variable_names::{etcd_name, variable_of};
 use super::{Notice, certs_dir};
 
 /// Lists the misconfigurations, and removes the ordinary warnings that they replace from `notices`. Turns the archive
@@ -26,7 +27,7 @@ pub(super) fn misconfigurations(values: &mut Values, notices: &mut Vec<Notice>) 
     for Unused { setting, reason, notice } in std::mem::take(&mut values.unused) {
         if is_missed(&setting, &reason, values) {
             notices.retain(|other| Some(other) != notice.as_ref());
-            let stops_start = leaves_unprotected(&setting, &reason, values);
+            let stops_start = leaves_unprotected(&setting, &reason, values) || is_lost_by_prefix(&setting, values);
             found.push(Misconfiguration { flag: setting.flag.name, source: setting.source, reason, stops_start });
         }
     }
@@ -59,7 +60,7 @@ fn is_missed(setting: &Setting, reason: &Reason, values: &Values) -> bool {
 
 /// Whether a missed setting asks for authentication, TLS or encryption, and nothing else provides it.
 fn leaves_unprotected(Setting { flag, source, .. }: &Setting, reason: &Reason, values: &Values) -> bool {
-    // Scripts keep the files of their clients in names such as `ETCD_CA_FILE` and `ETCD_CERTS_DIR`.
+    // Scripts keep the files of their clients in names such as `ETCD_CA_FILE`.
     let is_foreign =
         matches!(source, Source::Variable(name) if name.starts_with("ETCD_") && *name != variable_of(flag.name));
     let may_be_of_script = flag.kind == Kind::Text && is_foreign;
@@ -71,6 +72,12 @@ fn leaves_unprotected(Setting { flag, source, .. }: &Setting, reason: &Reason, v
         _ => !may_be_of_script,
     };
     is_asked_for && is_unprovided(flag, values)
+}
+
+/// Whether a missed setting is a protection of Kvorum's own with etcd's prefix, and nothing else sets its flag.
+fn is_lost_by_prefix(Setting { flag, text, source }: &Setting, values: &Values) -> bool {
+    let has_wrong_prefix = flag.rejects_etcd_prefix() && *source == Source::Variable(etcd_name(flag.name));
+    has_wrong_prefix && !text.is_empty() && !values.is_given(flag) && !is_needless(flag, values)
 }
 
 /// Whether `flag` asks for its protection even with an empty value, which usually comes from a variable that was not

@@ -260,7 +260,7 @@ fn old_variables_and_settings_do_not_prevent_a_start() {
     let file = "enable-v2: true\nproxy: 'on'\nlog-package-levels: debug\nexperimental-snapshot-catch-up-entries: 7\n";
     let (config, _) = from_file(file).expect("etcd 3.7 accepts it");
     assert_eq!(config.files.snapshot_catchup_entries, 7);
-    // Members that were set up for a release before 0.2 may depend on this to reach each other.
+    // Members that were set up for an older etcd may depend on this to reach each other.
     let (config, notices) =
         from_file("experimental-peer-skip-client-san-verification: true").expect("etcd 3.7 accepts it");
     assert!(notices.iter().any(|notice| notice.fields.iter().any(|(name, _)| *name == "effect")), "{notices:?}");

@@ -1,12 +1,13 @@
 //! Which environment variables set which flags.
 //!
-//! Scripts that install etcd keep their own values in names such as `ETCD_CERTS_DIR`, so a new `ETCD_*` name can break
-//! them. Only the flags in the two lists below have one. Every flag that etcd lacks has a `KVORUM_*` name.
+//! Only etcd's flags have an `ETCD_*` name: scripts that install etcd keep their own values in other such names, as in
+//! `ETCD_CERTS_DIR`. Every flag that etcd lacks has a `KVORUM_*` name.
 
 use kvorum_telemetry::log::{Level, Value as LogValue};
 
 use super::Notice;
-use super::flags::{self, FLAGS, Flag};
+use super::flags::FLAGS;
+use super::spelling::flag_of_variable;
 
 /// The variable that sets a flag as the command line does: `ETCD_DATA_DIR` for etcd's `--data-dir`, `KVORUM_CERTS_DIR`
 /// for Kvorum's `--certs-dir`.
@@ -47,22 +48,6 @@ pub(super) fn kvorum_name(flag_name: &str) -> String {
     format!("KVORUM_{}", flag_name.replace('-', "_").to_ascii_uppercase())
 }
 
-/// The flags that etcd lacks, but that earlier releases of Kvorum read from `ETCD_*` variables. Never add to this list.
-pub(super) const BORROWING_FLAGS: [Flag; 12] = [
-    flags::CERTS_DIR.flag,
-    flags::CONNECTION_THREADS.flag,
-    flags::CONSOLE.flag,
-    flags::VALUE_BUDGET_BYTES.flag,
-    flags::WAL_SEGMENT_BYTES.flag,
-    flags::AUDIT_LOG_FAILURE.flag,
-    flags::AUDIT_LOG_ROTATION_CONFIG_JSON.flag,
-    flags::AUDIT_LOG.flag,
-    flags::ARCHIVE_INSTANCE_CREDENTIALS.flag,
-    flags::ARCHIVE_RECIPIENT.flag,
-    flags::ARCHIVE_RETENTION.flag,
-    flags::ARCHIVE.flag,
-];
-
 /// The flags of etcd 3.7. Add a name only when etcd has that flag.
 #[rustfmt::skip]
 const FLAGS_OF_ETCD: &[&str] = &[
@@ -98,16 +83,28 @@ const FLAGS_OF_ETCD: &[&str] = &[
 pub(super) const VARIABLE_IS_UNKNOWN: &str =
     "ignored an unknown environment variable; `kvorum --help` lists the settings";
 
-/// The warning about an unknown `KVORUM_*` variable. It omits the value, which may be a secret.
+/// The warning about an unknown `KVORUM_*` variable.
 pub(super) fn unknown_variable(name: &str, value: &str) -> Option<Notice> {
-    let fields = vec![("environment-variable", LogValue::text(name))];
-    is_unknown(name, value).then(|| Notice::new(Level::Warn, VARIABLE_IS_UNKNOWN, fields))
+    is_unknown(name, value).then(|| warning_with_nearest_name(VARIABLE_IS_UNKNOWN, name))
+}
+
+/// etcd's warning about an `ETCD_*` variable that has set no flag.
+pub(super) fn unrecognized_variable(name: &str) -> Option<Notice> {
+    name.starts_with("ETCD_").then(|| warning_with_nearest_name("unrecognized environment variable", name))
+}
+
+/// The warning omits the variable's value, which may be a secret of another program.
+fn warning_with_nearest_name(message: &str, name: &str) -> Notice {
+    let nearest = flag_of_variable(name).map(|flag| variable_of(flag.name)).filter(|nearest| nearest != name);
+    let mut fields = vec![("environment-variable", LogValue::text(name))];
+    fields.extend(nearest.map(|nearest| ("hint", LogValue::Text(format!("did you mean {nearest}?")))));
+    Notice::new(Level::Warn, message, fields)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::Group;
+    use crate::flags::{self, Group};
 
     #[test]
     fn only_the_flags_of_etcd_have_its_prefix() {

@@ -2,7 +2,7 @@
 //!
 //! A flag on the command line overrides `KVORUMCTL_<FLAG>`, which overrides `ETCDCTL_<FLAG>`. As in etcdctl, it is an
 //! error to set a flag both on the command line and as `ETCDCTL_<FLAG>`, and unknown variables with these prefixes
-//! cause a warning. A flag that etcdctl lacks has no `ETCDCTL_` name, except for the two in [`BORROWING_FLAGS`].
+//! cause a warning. A flag that etcdctl lacks has no `ETCDCTL_` name.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -109,9 +109,6 @@ const FLAGS_OF_ETCDCTL: &[&str] = &[
     "max-request-bytes", "max-recv-bytes", "insecure-transport", "insecure-discovery", "insecure-skip-tls-verify",
     "cert", "key", "cacert", "auth-jwt-token", "user", "password", "discovery-srv", "discovery-srv-name",
 ];
-
-/// The flags that etcdctl lacks, but that an earlier release read from `ETCDCTL_` variables. Never add to this list.
-const BORROWING_FLAGS: [&Flag; 2] = [&CERTS_DIR, &CERTS_USER];
 
 /// As in Go's gRPC. Members may be set to disconnect clients that ping more often than etcdctl does.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
@@ -485,44 +482,14 @@ fn has_variable(flag: &Flag, prefix: &str) -> bool {
     prefix == KVORUMCTL_PREFIX || FLAGS_OF_ETCDCTL.contains(&flag.name)
 }
 
-/// Applies the `ETCDCTL_` variables of [`BORROWING_FLAGS`], and returns a warning for each that it ignores.
-///
-/// They may belong to a script that was written for etcdctl, so they are ignored if the command cannot connect with
-/// them. A folder from `kvorumutl certs` is meant for this tool, though: without other TLS files it always counts,
-/// because the command would otherwise send its data unencrypted, or act as another user.
-fn apply_borrowed(parsed: &mut Parsed, environment: &[(String, String)]) -> Vec<String> {
-    let warning = |name: &str, reason: &str| format!("Warning: ignored the environment variable {name}: {reason}");
-    let mut warnings = Vec::new();
-    let mut changed = parsed.clone();
-    let mut applied = Vec::new();
-    for flag in BORROWING_FLAGS {
-        let name = format!("{ETCDCTL_PREFIX}{}", variable_name(flag));
-        let Some((_, value)) = environment.iter().find(|(other, value)| *other == name && !value.is_empty()) else {
-            continue;
-        };
-        if parsed.is_given(flag) {
-            warnings
-                .push(warning(&name, &format!("--{} or its {KVORUMCTL_PREFIX} variable has precedence", flag.name)));
-        } else if changed.set(flag, shell::unquoted(value)).is_ok() {
-            applied.push(name);
-        }
+/// Whether the command would lack TLS, or show another user's certificate, because `flag` is not set.
+fn is_unprotected_without(flag: &Flag, parsed: &Parsed) -> bool {
+    let has_any = |flags: &[&Flag]| flags.iter().any(|flag| parsed.is_given(flag));
+    match flag.name {
+        name if name == CERTS_DIR.name => !has_any(&[&CERTS_DIR, &CACERT, &CERT]),
+        name if name == CERTS_USER.name => parsed.is_given(&CERTS_DIR) && !has_any(&[&CERTS_USER, &CERT]),
+        _ => false,
     }
-    if applied.is_empty() {
-        return warnings;
-    }
-
-    let has_other_files = [&CERT, &KEY, &CACERT].iter().any(|flag| parsed.is_given(flag));
-    let is_meant = || !has_other_files && CertsDir::new(changed.value(&CERTS_DIR)).is_from_kvorumutl();
-    match check_tls_files(&changed) {
-        Err(failure) if !is_meant() => warnings.extend(applied.iter().map(|name| warning(name, &failure.message))),
-        _ => *parsed = changed,
-    }
-    warnings
-}
-
-fn check_tls_files(parsed: &Parsed) -> Result<(), Failure> {
-    let [certificate, key, authorities] = tls_paths(parsed, &parsed.value(&ENDPOINTS).into_addresses())?;
-    TlsFiles { certificate, key, authorities, ..TlsFiles::default() }.load().map(drop)
 }
 
 /// Adds flags from the environment. Also returns warnings about unknown and invalid variables.
@@ -552,21 +519,30 @@ fn with_environment(parsed: &Parsed, environment: &[(String, String)]) -> Result
             }
         }
     }
-    warnings.extend(apply_borrowed(&mut parsed, environment));
 
-    for (name, _) in environment {
+    for (name, value) in environment {
         for prefix in [ETCDCTL_PREFIX, KVORUMCTL_PREFIX] {
             let Some(rest) = name.strip_prefix(prefix) else { continue };
-            if BORROWING_FLAGS.iter().any(|flag| variable_name(flag) == rest) {
-                continue;
-            }
-            let flag = FLAGS.iter().find(|flag| has_variable(flag, prefix) && variable_name(flag) == rest);
-            if prefix == ETCDCTL_PREFIX && flag.is_some_and(|flag| given.contains(flag.name)) {
-                let text = format!("the variable {name} and its flag are both given: take one of them away");
-                return Err(Failure::new(EXIT_ERROR, text));
-            }
-            if flag.is_none() && !COMMAND_VARIABLES.contains(&rest) {
-                warnings.push(format!("Warning: unrecognized environment variable {name}"));
+            match FLAGS.iter().find(|flag| variable_name(flag) == rest) {
+                None if COMMAND_VARIABLES.contains(&rest) => {}
+                None => warnings.push(format!("Warning: unrecognized environment variable {name}")),
+                Some(flag) if !has_variable(flag, prefix) => {
+                    let right = format!("{KVORUMCTL_PREFIX}{rest}");
+                    if !value.is_empty() && is_unprotected_without(flag, &parsed) {
+                        let text = format!(
+                            "{name} does not set --{}: rename it to {right}, or unset it if it belongs to another \
+                             program",
+                            flag.name
+                        );
+                        return Err(Failure::new(EXIT_BAD_ARGUMENTS, text));
+                    }
+                    warnings.push(format!("Warning: unrecognized environment variable {name}; did you mean {right}?"));
+                }
+                Some(flag) if prefix == ETCDCTL_PREFIX && given.contains(flag.name) => {
+                    let text = format!("the variable {name} and its flag are both given: take one of them away");
+                    return Err(Failure::new(EXIT_ERROR, text));
+                }
+                Some(_) => {}
             }
         }
     }

@@ -248,33 +248,30 @@ fn mirror_to_a_destination_with_tls() {
 }
 
 #[test]
-fn variables_of_a_script_for_etcdctl_stop_no_command() {
+fn variables_of_a_script_for_etcdctl_stop_no_command_with_its_own_certificates() {
     let secured = TlsServer::new();
-    let plain = TestServer::start();
-    let folder = secured.files.path().display().to_string();
-    for name in ["ETCDCTL_CERTS_DIR", "ETCDCTL_CERTS_USER"] {
-        let mut command = plain.command(&["put", "a", "1"]);
-        command.env(name, &folder);
-        let outcome = finish(command, "").check(0, &[]);
-        assert!(outcome.errors.contains(&format!("ignored the environment variable {name}")), "{outcome:?}");
-
-        let variables = [TRUSTED_CLIENT[0], TRUSTED_CLIENT[1], TRUSTED_CLIENT[2], (name, "@/none")];
-        assert_eq!(secured.run("put a 1", &variables).output, "OK\n");
+    for name in ["CERTS_DIR", "CERTS_USER"] {
+        let wrong = format!("ETCDCTL_{name}");
+        let variables = [TRUSTED_CLIENT[0], TRUSTED_CLIENT[1], TRUSTED_CLIENT[2], (&wrong, "@/none")];
+        let outcome = secured.run("put a 1", &variables);
+        assert_eq!(outcome.output, "OK\n");
+        assert!(outcome.errors.contains(&format!("{wrong}; did you mean KVORUMCTL_{name}?")), "{outcome:?}");
     }
 }
 
 #[test]
-fn a_folder_from_kvorumutl_in_the_variable_of_etcdctl_is_never_bypassed() {
+fn the_prefix_of_etcdctl_never_leads_to_a_call_without_tls_or_as_another_user() {
     let plain = TestServer::start();
-    let folder = kvorum_testkit::Folder::new();
-    let mut create = command::kvorumutl();
-    create.args(words("certs create --members a=localhost --users root --certs-dir")).arg(folder.join("certs"));
-    finish(create, "").check(0, &[]);
-
-    let mut command = plain.command(&["put", "a", "1"]);
-    command.env("ETCDCTL_CERTS_DIR", folder.join("certs"));
-    let outcome = finish(command, "");
-    assert!(outcome.code != 0 && outcome.errors.contains("would bypass the TLS"), "{outcome:?}");
+    for (name, flags) in [("CERTS_DIR", ""), ("CERTS_USER", "--certs-dir=certs")] {
+        let mut command = plain.command(&["put", "a", "1"]);
+        command.args(flags.split_whitespace()).env(format!("ETCDCTL_{name}"), "given");
+        let outcome = finish(command, "");
+        assert!(
+            outcome.code == 128 && outcome.errors.contains(&format!("rename it to KVORUMCTL_{name}")),
+            "{outcome:?}"
+        );
+    }
+    assert_eq!(plain.output("get a"), "");
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub fn run(arguments: &[String], environment: &[(String, String)]) -> Report {
     let has_unit = UNIT_FILES.iter().any(|file| std::path::Path::new(file).exists());
     let mut report = Report { is_outside_service: has_unit && !is_in_service, ..Report::default() };
     let mut about_settings = report.about("settings");
-    let config = match crate::config::parse_for_start(arguments, environment).map_err(settings::with_similar_flag) {
+    let config = match kvorum_config::parse_with_mistake(arguments, environment).map_err(settings::with_similar_flag) {
         Ok(Command::Serve { config, notices }) => {
             settings::report_notices(&notices, &mut about_settings);
             config

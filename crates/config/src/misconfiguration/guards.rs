@@ -158,6 +158,14 @@ impl Flag {
         self.is_in(PROTECTIONS)
     }
 
+    /// Whether the member must not start if this flag of Kvorum's own is lost, because its variable has etcd's prefix.
+    /// `ETCD_ROOT_PASSWORD_FILE` is no such mistake: scripts for Bitnami's image have it.
+    pub(crate) fn rejects_etcd_prefix(&self) -> bool {
+        let feature = self.guard().needs.unwrap_or(*self);
+        let protects = self.is_protection() || feature.is_in(&[flags::ARCHIVE.flag, flags::AUDIT_LOG.flag]);
+        self.group == Group::Own && protects && !self.is(&flags::ROOT_PASSWORD_FILE)
+    }
+
     pub(crate) fn is_created_path(&self) -> bool {
         self.guard().content == Content::CreatedPath
     }

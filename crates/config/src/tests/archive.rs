@@ -15,10 +15,10 @@ fn flags_variables_and_files_give_the_same_archive() {
         --archive-instance-credentials";
     assert_eq!(config(line).archive, expected);
     let variables = pairs(&[
-        ("ETCD_ARCHIVE", "s3://backups/a"),
-        ("ETCD_ARCHIVE_RETENTION", "2h"),
-        ("ETCD_ARCHIVE_RECIPIENT", "age1a,age1b"),
-        ("ETCD_ARCHIVE_INSTANCE_CREDENTIALS", "true"),
+        ("KVORUM_ARCHIVE", "s3://backups/a"),
+        ("KVORUM_ARCHIVE_RETENTION", "2h"),
+        ("KVORUM_ARCHIVE_RECIPIENT", "age1a,age1b"),
+        ("KVORUM_ARCHIVE_INSTANCE_CREDENTIALS", "true"),
     ]);
     assert!(matches!(parse(&[], &variables), Ok(Command::Serve { config, .. }) if config.archive == expected));
     let file = "archive: s3://backups/a\narchive-retention: 7200000000000\narchive-recipient: [age1a, age1b]\n\
@@ -55,7 +55,7 @@ fn settings_that_would_lose_or_expose_the_archive_are_refused() {
 
 #[test]
 fn the_name_of_a_download_in_the_variable_is_no_archive() {
-    let location = |line, value: &str| match parse(&words(line), &pairs(&[("ETCD_ARCHIVE", value)])) {
+    let location = |line, value: &str| match parse(&words(line), &pairs(&[("KVORUM_ARCHIVE", value)])) {
         Ok(Command::Serve { config, .. }) => config.archive.map(|archive| archive.location),
         _ => panic!("no start with {value}"),
     };
@@ -68,6 +68,7 @@ fn the_name_of_a_download_in_the_variable_is_no_archive() {
     ] {
         assert_eq!(location("", package), None, "{package}");
         assert_eq!(location("--archive backups", package).as_deref(), Some("backups"), "{package}");
+        assert!(parse(&[], &pairs(&[("ETCD_ARCHIVE", package)])).is_ok(), "{package}");
     }
     let folder = tempfile::Builder::new().suffix(".tar").tempdir().expect("a folder");
     for place in ["backups", "/mnt/etcd-archive", "s3://backups/a.zip", &folder.path().to_string_lossy()] {

@@ -6,16 +6,7 @@ use kvorum_testkit::certificates::write;
 use super::*;
 use crate::file_names::place_of;
 use crate::flags::{self, Flag, Group};
-use crate::variable_names::{BORROWING_FLAGS, etcd_name, kvorum_name, variable_of};
-
-/// Stands for the server's check. The password file `SECRET` is missing.
-fn start_check(config: &Config) -> Result<(), String> {
-    match (config.auth.is_required, &config.auth.root_password_file) {
-        (true, Some(file)) if file.ends_with("SECRET") => Err(format!("cannot read {}", file.display())),
-        (true, Some(_)) | (false, None) => Ok(()),
-        _ => Err("--require-auth and --root-password-file need each other".to_owned()),
-    }
-}
+use crate::variable_names::{etcd_name, kvorum_name, variable_of};
 
 /// The settings, unless the start is refused, and a line for each misconfiguration. An empty `file` is no file.
 fn outcome(line: &str, environment: &[(&str, &str)], file: &str) -> (Option<Config>, Vec<String>) {
@@ -24,7 +15,7 @@ fn outcome(line: &str, environment: &[(&str, &str)], file: &str) -> (Option<Conf
     if !file.is_empty() {
         arguments.push(format!("--config-file={}", write(folder.path(), "etcd.yml", file).display()));
     }
-    let (config, notices) = match parse_with_mistake(&arguments, &pairs(environment), start_check) {
+    let (config, notices) = match parse_with_mistake(&arguments, &pairs(environment)) {
         Ok(Command::Serve { config, notices }) => (Some(*config), notices),
         Err(Rejection { failure: Failure::Refused { notices, .. }, .. }) => (None, notices),
         other => panic!("{line}, {environment:?}, {file}: {other:?}"),
@@ -93,10 +84,7 @@ fn every_guard_that_is_misspelled_or_overridden_is_reported() {
 
         let mut wrong_variables = vec![variable.to_lowercase(), format!("\u{feff}{variable}"), format!("{variable} ")];
         wrong_variables.extend((name.len() > 7).then(|| format!("{variable}X")));
-        wrong_variables.extend((!flag.is_in(&BORROWING_FLAGS)).then(|| match is_own {
-            true => etcd_name(name),
-            false => kvorum_name(name),
-        }));
+        wrong_variables.push(if is_own { etcd_name(name) } else { kvorum_name(name) });
         for wrong in &wrong_variables {
             assert_reported(&opposite, &[(wrong, asked)], "", &["is ignored", &format!("rename it to {variable}")]);
             assert_reported("", &[(wrong, asked)], &opposite_file, &[if is_own { &variable } else { &place }]);
@@ -125,6 +113,27 @@ fn every_guard_that_is_misspelled_or_overridden_is_reported() {
         }
         let (_, found) = outcome(&argument, &[(&variable, asked)], &right);
         assert!(found.iter().all(|text| text.contains("has no effect")), "{name} is the same everywhere: {found:?}");
+    }
+}
+
+#[test]
+fn a_protection_of_our_own_with_the_prefix_of_etcd_stops_the_start_and_names_its_variable() {
+    for (line, name, value) in [
+        ("", "CERTS_DIR", env!("CARGO_MANIFEST_DIR")),
+        ("", "REQUIRE_AUTH", "true"),
+        ("", "ARCHIVE", "/a"),
+        ("--archive=/a", "ARCHIVE_RECIPIENT", "age1"),
+        ("--archive=/a", "ARCHIVE_RETENTION", "365d"),
+        ("--archive=/a", "ARCHIVE_INSTANCE_CREDENTIALS", "true"),
+        ("", "AUDIT_LOG", "/a"),
+        ("--audit-log=/a", "AUDIT_LOG_FAILURE", "refuse-writes"),
+        ("--audit-log=/a", "AUDIT_LOG_ROTATION_CONFIG_JSON", r#"{"maxbackups":99}"#),
+    ] {
+        for file in ["", "name: m"] {
+            let (config, found) = outcome(line, &[(&format!("ETCD_{name}"), value)], file);
+            let remedy = format!("rename it to KVORUM_{name},");
+            assert!(config.is_none() && found.iter().any(|text| text.contains(&remedy)), "{name}, {file}: {found:?}");
+        }
     }
 }
 
@@ -242,7 +251,7 @@ fn every_flag_that_etcd_lacks_applies_beside_a_file() {
     assert_eq!(outcome(&line, &[], "max-wals: 3"), expected);
     assert_eq!(outcome("", &variables, "max-wals: 3"), expected);
 
-    let (config, _) = outcome("--root-password-file=p", &[("ETCD_ARCHIVE", "/a")], "require-auth: true");
+    let (config, _) = outcome("--root-password-file=p", &[("KVORUM_ARCHIVE", "/a")], "require-auth: true");
     assert!(config.is_some_and(|config| config.auth.root_password_file.is_some() && config.archive.is_some()));
 }
 
@@ -262,7 +271,7 @@ fn an_unusable_setting_beside_a_file_stops_the_start_as_it_does_without_one() {
     }
     // The server refuses these settings.
     let (config, _) = outcome("--require-auth --root-password-file=SECRET", &[], "name: m");
-    assert!(config.is_some_and(|config| config.auth.is_required && start_check(&config).is_err()));
+    assert!(config.is_some_and(|config| config.auth.is_required && config.auth.root_password_file.is_some()));
 }
 
 #[test]
@@ -313,6 +322,10 @@ fn no_member_starts_without_a_protection_that_was_asked_for() {
         ("--certs-dir= --auto-tls", none, ""),
         ("--auto-tls --trusted-ca-file=", none, ""),
         ("", ("ETCD_CERTS_DIR", ""), ""),
+        ("--archive=/a", ("ETCD_ARCHIVE", "/b"), ""),
+        ("", ("ETCD_CONSOLE", "false"), ""),
+        ("", ("ETCD_ARCHIVE_RETENTION", "30d"), ""),
+        ("", ("ETCD_ROOT_PASSWORD_FILE", "/for/a/script"), ""),
         ("", ("ETCD_ROOT_PASSWORD", "for a script that enables authentication"), ""),
         ("--require-auth=false", ("KVORUM_ROOT_PASSWORD", "x"), ""),
     ] {

@@ -23,7 +23,7 @@ warnings](../migration.md#check-first) without a start.
 
 The variables of the flags under [Kvorum](#kvorum), which etcd lacks, begin with `KVORUM_`: `KVORUM_CERTS_DIR` for \
 `--certs-dir`. The flag overrides them.
-Some of these flags [also have an `ETCD_` name](../upgrade.md#former-names-of-variables).
+An unknown variable causes a warning with the nearest known name.
 
 `docker run --env-file` keeps the quotes around a variable's value. Kvorum removes them for the flags that etcd lacks.
 For etcd's flags they are part of the value, as they are for etcd, and cause a warning. If a flag is given twice, the
@@ -44,8 +44,12 @@ peer port on loopback is
   exempt while `--initial-cluster` names no other member.
 - An empty value of `--require-auth`, `--certs-dir` or `--archive-recipient`, unless other \
 settings decide that protection.
+- `ETCD_` in place of `KVORUM_` in the variable of `--certs-dir`, `--require-auth`, or a flag of the archive or the \
+audit log, unless that
+  flag is set too. A script may still keep a release package in `ETCD_ARCHIVE`, and its own certificates in \
+`ETCD_CERTS_DIR` beside etcd's TLS flags.
 
-An empty value of one of etcd's flags asks for nothing, as in etcd's sample file. A path or password in a variable \
+An empty value of one of etcd's flags asks for nothing, as in etcd's sample file. A path or password in another variable \
 that etcd lacks, such as
 `ETCD_CA_FILE` or `ETCD_ROOT_PASSWORD`, may belong to a script, and stops no start.
 

@@ -1,21 +1,13 @@
 //! The variables of the flags that etcd lacks.
 
 use kvorum_testkit::Folder;
-use kvorum_testkit::certificates::{Authority, write};
+use kvorum_testkit::certificates::write;
 
 use super::*;
-use crate::flags;
-use crate::variable_names::{BORROWING_FLAGS, etcd_name};
-
-/// Stands for the server's check: it refuses the archive and the recipient `unusable`.
-fn start_check(config: &Config) -> Result<(), String> {
-    let is_unusable = |archive: &ArchiveConfig| archive.location == "unusable" || archive.recipients == ["unusable"];
-    if config.archive.as_ref().is_some_and(is_unusable) { Err("unusable".to_owned()) } else { Ok(()) }
-}
 
 /// The settings, and the variables about which the member warns.
 fn started(line: &str, environment: &[(&str, &str)]) -> (Config, Vec<LogValue>) {
-    match parse_with_mistake(&words(line), &pairs(environment), start_check) {
+    match parse(&words(line), &pairs(environment)) {
         Ok(Command::Serve { config, notices }) => {
             let fields =
                 notices.into_iter().filter(|notice| notice.level == Level::Warn).flat_map(|notice| notice.fields);
@@ -25,83 +17,31 @@ fn started(line: &str, environment: &[(&str, &str)]) -> (Config, Vec<LogValue>) 
     }
 }
 
-fn certificates(authority: &str, files: &[&str]) -> (Folder, String) {
+#[test]
+fn an_unknown_variable_sets_nothing_and_its_warning_has_the_nearest_name() {
     let folder = Folder::new();
-    let authority = Authority::new(authority);
-    for name in files {
-        write(folder.path(), name, authority.pem());
-    }
-    let path = folder.path().display().to_string();
-    (folder, path)
-}
-
-const COMPLETE: [&str; 3] = ["ca.crt", "member-default.crt", "member-default.key"];
-
-#[test]
-fn no_value_of_a_script_stops_a_start() {
-    for variable in BORROWING_FLAGS.iter().filter(|flag| !flag.is(&flags::CERTS_DIR)).map(|flag| etcd_name(flag.name)) {
-        for value in ["/dev/ttyS0", "30", "64MB", "yes", "unusable", "\u{fffd}"] {
-            let (config, _) = started("", &[(&variable, value)]);
-            assert_eq!(start_check(&config), Ok(()), "{variable}={value}");
-        }
-    }
-    let (config, ignored) = started("", &[("ETCD_CONSOLE", "/dev/ttyS0"), ("ETCD_CONNECTION_THREADS", "3")]);
-    assert_eq!((config.requests.connection_threads, ignored), (3, vec![LogValue::text("ETCD_CONSOLE")]));
-}
-
-#[test]
-fn an_unusable_retention_removes_nothing_from_the_archive() {
-    for value in ["365 days", "1y", "1ms"] {
-        let (config, _) = started("", &[("ETCD_ARCHIVE", "folder"), ("ETCD_ARCHIVE_RETENTION", value)]);
-        assert!(config.archive.is_none_or(|archive| archive.retention.is_none()), "{value}");
-        let (config, ignored) = started("--archive folder", &[("ETCD_ARCHIVE_RETENTION", value)]);
-        assert_eq!(config.archive.map(|archive| archive.retention), Some(None), "{value}");
-        assert_eq!(ignored, [LogValue::text("ETCD_ARCHIVE_RETENTION")]);
-    }
-}
-
-#[test]
-fn a_folder_of_certificates_counts_if_the_member_can_start_with_it() {
-    let (_folder, path) = certificates("a script", &COMPLETE);
-    let (config, ignored) = started("", &[("ETCD_CERTS_DIR", &path)]);
-    assert!(config.listen.peer_tls.client_cert_auth && ignored.is_empty());
-
-    let (_folder, without_key) = certificates("a script", &COMPLETE[..2]);
-    for (line, path) in [
-        ("", &without_key),
-        ("--name other", &path),
-        ("--cert-file c --key-file k", &path),
-        ("--listen-peer-urls http://localhost:1", &path),
+    let beside_file = format!("--config-file={}", write(folder.path(), "etcd.yml", "name: m").display());
+    for (line, name, nearest) in [
+        ("", "ETCD_CONNECTION_THREADS", "KVORUM_CONNECTION_THREADS"),
+        (&beside_file, "ETCD_CONNECTION_THREADS", "KVORUM_CONNECTION_THREADS"),
+        ("", "KVORUM_CONECTION_THREADS", "KVORUM_CONNECTION_THREADS"),
+        ("", "ETCD_SNAPSHOT_CUONT", "ETCD_SNAPSHOT_COUNT"),
     ] {
-        let (config, ignored) = started(line, &[("ETCD_CERTS_DIR", path)]);
-        assert!(!config.listen.peer_tls.client_cert_auth, "{line}");
-        assert_eq!(ignored, [LogValue::text("ETCD_CERTS_DIR")], "{line}");
+        let Ok(Command::Serve { config, notices }) = parse(&words(line), &pairs(&[(name, "3")])) else {
+            panic!("{line} {name}")
+        };
+        assert_eq!(*config, super::config(line), "{line} {name}");
+
+        let hint = LogValue::Text(format!("did you mean {nearest}?"));
+        let fields = [("environment-variable", LogValue::text(name)), ("hint", hint)];
+        assert!(notices.iter().any(|notice| notice.fields == fields), "{line} {name}: {notices:?}");
     }
 }
 
 #[test]
-fn a_folder_from_kvorumutl_never_leads_to_a_start_without_tls() {
-    let (_folder, path) = certificates("kvorum-ca-1234", &COMPLETE);
-    for (line, reason) in [("--name other", "no member-other.crt"), ("--listen-peer-urls http://localhost:1", "bypass")]
-    {
-        let failure = failure_of(&words(line), &[("ETCD_CERTS_DIR", &path)]);
-        assert!(failure.contains(reason), "{line}: {failure}");
-    }
-    assert_eq!(started("--cert-file c --key-file k", &[("ETCD_CERTS_DIR", &path)]).1.len(), 1);
-}
-
-#[test]
-fn an_unusable_recipient_never_leads_to_an_unencrypted_archive() {
-    let recipient = ("ETCD_ARCHIVE_RECIPIENT", "unusable");
-    assert!(start_check(&started("", &[("ETCD_ARCHIVE", "backups"), recipient]).0).is_err());
-    assert!(start_check(&started("--archive backups", &[recipient]).0).is_err());
-}
-
-#[test]
-fn a_flag_overrides_the_kvorum_variable_and_that_the_etcd_variable() {
-    let both = [("ETCD_CONNECTION_THREADS", "3"), ("KVORUM_CONNECTION_THREADS", "2")];
-    for (line, threads, warnings) in [("", 2, 1), ("--connection-threads 1", 1, 2)] {
-        let (config, ignored) = started(line, &both);
+fn a_flag_overrides_its_kvorum_variable() {
+    for (line, threads, warnings) in [("", 2, 0), ("--connection-threads 1", 1, 1)] {
+        let (config, ignored) = started(line, &[("KVORUM_CONNECTION_THREADS", "2")]);
         assert_eq!((config.requests.connection_threads, ignored.len()), (threads, warnings));
     }
 }

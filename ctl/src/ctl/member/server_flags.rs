@@ -12,12 +12,14 @@ impl ServerFlags {
         Self(arguments)
     }
 
-    /// The value of a flag that takes one, or else of its variable. `None` if it is empty.
+    /// The value of one of etcd's flags, or else of its variable. `None` if it is empty.
     pub fn value(&self, flag: &str) -> Option<String> {
-        let variable = flag.to_uppercase().replace('-', "_");
-        let of_variable = |prefix| std::env::var(format!("{prefix}{variable}")).ok().filter(|value| !value.is_empty());
-        let value = self.last_given(flag).or_else(|| of_variable("KVORUM_")).or_else(|| of_variable("ETCD_"));
-        value.filter(|value| !value.is_empty())
+        self.value_with_prefix("ETCD_", flag)
+    }
+
+    /// Like [`Self::value`], for a flag that etcd lacks.
+    pub fn own_value(&self, flag: &str) -> Option<String> {
+        self.value_with_prefix("KVORUM_", flag)
     }
 
     /// The path of the configuration file, which has no variable with the prefix `KVORUM_`.
@@ -36,6 +38,11 @@ impl ServerFlags {
             }
         });
         value.or_else(|| std::env::var(variable).ok()).is_some_and(|value| parse_bool(&value) == Ok(true))
+    }
+
+    fn value_with_prefix(&self, prefix: &str, flag: &str) -> Option<String> {
+        let variable = format!("{prefix}{}", flag.to_uppercase().replace('-', "_"));
+        self.last_given(flag).or_else(|| std::env::var(variable).ok()).filter(|value| !value.is_empty())
     }
 
     /// As in Go, a flag begins with one dash or two, and its value follows `=` or is the next argument.

@@ -17,7 +17,7 @@ pub struct PeerPorts(TlsOptions);
 
 impl PeerPorts {
     pub fn new(name: &str, server: &ServerFlags) -> Self {
-        let folder = server.value("certs-dir").map(CertsDir::new);
+        let folder = server.own_value("certs-dir").map(CertsDir::new);
         let holder = Holder::Member(name.to_owned());
         let file = |flags: &[&str]| flags.iter().find_map(|flag| server.value(flag)).map(PathBuf::from);
         Self(TlsOptions {

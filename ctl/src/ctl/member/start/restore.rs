@@ -46,7 +46,7 @@ impl Restore {
             (Some(_), Some(_)) => return Err(Failure::usage("give either --restore-snapshot or --restore-at")),
             (Some(file), None) => Self { snapshot: Some(file.to_owned()), arguments: Vec::new() },
             (None, Some(point)) => {
-                let archive = given(&ARCHIVE).map(str::to_owned).or_else(|| server.value("archive"));
+                let archive = given(&ARCHIVE).map(str::to_owned).or_else(|| server.own_value("archive"));
                 let missing = || Failure::usage("--restore-at needs --restore-archive, or a server with --archive");
                 let mut arguments =
                     vec![format!("--archive={}", archive.ok_or_else(missing)?), format!("--at={point}")];

@@ -1,5 +1,6 @@
-//! The tentative settings with a name from an older etcd, such as `ETCD_EXPERIMENTAL_MAX_LEARNERS`, in the environment
-//! or in a file. etcd 3.7 ignores them.
+//! The settings with a name from an older etcd, such as `ETCD_EXPERIMENTAL_MAX_LEARNERS`, in the environment or in a
+//! file. etcd 3.7 ignores them, so they must not stop a start: each takes effect if the member can start with it, and
+//! is otherwise ignored with a warning.
 
 use kvorum_telemetry::log::Value;
 
@@ -54,7 +55,11 @@ fn with_setting(values: &Values, extras: &FileOnlySettings, old: OldName, text: 
 
     changed.set(&flag, &text)?;
     let validate = |values: &Values| logging::config(values).and_then(|log| Config::from_values(values, extras, log));
-    super::require_no_new_failure(values, &changed, validate)?;
+    if let Err(error) = validate(&changed)
+        && validate(values).is_ok()
+    {
+        return Err(error.into());
+    }
 
     if changed.get(&flags::MAX_LEARNERS) < values.get(&flags::MAX_LEARNERS) {
         return Err(Ignored::FewerLearners);
