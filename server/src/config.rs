@@ -2,7 +2,7 @@
 //! file. Every check is that of the program `kvorum`; nothing is decided here.
 
 use std::fmt;
-use std::ops::{Deref, DerefMut};
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::tls::TlsOptions;
 use crate::urls::Url;
 
 #[doc(hidden)]
-pub use kvorum_config::*;
+pub use kvorum_config::TracesConfig;
 #[doc(inline)]
 pub use kvorum_config::{
     AutoCompaction, BufferLimits as HeldLimits, ClusterState, ConnectionLimits, Failure, FeatureGates, Notice,
@@ -34,16 +34,16 @@ macro_rules! settings {
         #[allow(missing_docs, reason = "the help of the flags explains them")]
         pub struct Config {
             $($(pub $field: $type,)*)*
-            /// Public for `Config { name, ..other }`.
+            /// The settings that have no field. Public for `Config { name, ..other }`.
             #[doc(hidden)]
-            pub rest: Box<Rest>,
+            pub rest: Box<Grouped>,
         }
 
         impl From<Grouped> for Config {
             fn from(all: Grouped) -> Config {
                 Config {
                     $($($field: Clone::clone(&group!(all $group).$field),)*)*
-                    rest: Box::new(Rest { current: all.clone(), initial: all }),
+                    rest: Box::new(all),
                 }
             }
         }
@@ -51,10 +51,8 @@ macro_rules! settings {
         impl Config {
             /// All settings, with the fields that the program has changed.
             pub(crate) fn grouped(&self) -> Grouped {
-                let mut all = self.rest.current.clone();
-                $($(if self.$field != group!((self.rest.initial) $group).$field {
-                    group!(all $group).$field.clone_from(&self.$field);
-                })*)*
+                let mut all = Grouped::clone(&self.rest);
+                $($(group!(all $group).$field.clone_from(&self.$field);)*)*
                 all
             }
         }
@@ -103,28 +101,13 @@ settings! {
     }
 }
 
-/// The settings that a [`Config`] was made from. `config.files` and the other groups dereference to `current`; a field
-/// of [`Config`] replaces its counterpart there if it differs from `initial`.
-#[doc(hidden)]
-#[derive(Clone, Debug)]
-pub struct Rest {
-    initial: Grouped,
-    current: Grouped,
-}
-
+/// Gives tests the server's own form of the settings that this `Config` was made from.
 #[doc(hidden)]
 impl Deref for Config {
     type Target = Grouped;
 
     fn deref(&self) -> &Grouped {
-        &self.rest.current
-    }
-}
-
-#[doc(hidden)]
-impl DerefMut for Config {
-    fn deref_mut(&mut self) -> &mut Grouped {
-        &mut self.rest.current
+        &self.rest
     }
 }
 
@@ -198,13 +181,6 @@ impl Config {
     /// The settings as the fields of etcd's first log line.
     pub fn log_fields(&self) -> Vec<(&'static str, Value)> {
         self.grouped().log_fields()
-    }
-
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with(mut self, change: impl FnOnce(&mut Config)) -> Config {
-        change(&mut self);
-        self
     }
 }
 

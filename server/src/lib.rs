@@ -46,8 +46,7 @@
 #[allow(missing_docs, reason = "fuzz targets use some of it")]
 mod archive_settings;
 pub mod config;
-#[doc(hidden)]
-pub mod descriptor_shares;
+mod descriptor_shares;
 pub mod embed;
 #[doc(hidden)]
 pub mod fuzz_entry;

@@ -114,7 +114,7 @@ fn run_command() -> ExitCode {
         log::emit(Level::Warn, "failed to verify flags", &with_hint(error, None));
         return ExitCode::FAILURE;
     }
-    kvorum_server::start::descriptors::raise();
+    kvorum_server::descriptors::raise();
     let is_check = |argument: &String| matches!(argument.as_str(), "--check" | "-check" | "--check=true");
     if arguments.iter().any(is_check) && !arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
         return check(&arguments.into_iter().filter(|argument| !is_check(argument)).collect::<Vec<_>>(), &environment);
@@ -184,7 +184,7 @@ fn run_proxy(arguments: &[String]) -> ExitCode {
     if signals::is_first_process() && catch_signals(Duration::ZERO).is_none() {
         return ExitCode::FAILURE;
     }
-    kvorum_server::start::descriptors::raise();
+    kvorum_server::descriptors::raise();
     let start_log = |is_debug| {
         let level = if is_debug { Level::Debug } else { Level::Info };
         // Standard error, the only output, cannot fail to open.

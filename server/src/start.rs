@@ -61,8 +61,6 @@ use kvorum_disk::wal::Wal;
 
 use crate::start::progress::StartProgress;
 
-#[doc(hidden)]
-pub use crate::descriptor_shares as descriptors;
 pub use error::StartError;
 pub use running::Running;
 

@@ -305,7 +305,7 @@ impl Config {
     }
 
     /// Returns this configuration with changed settings, for example
-    /// `embed::config(folder).with(|config| config.requests.max_txn_ops = 1000)`.
+    /// `Config::default().with(|config| config.requests.max_txn_ops = 1000)`.
     #[must_use]
     pub fn with(mut self, change: impl FnOnce(&mut Config)) -> Config {
         change(&mut self);

@@ -14,8 +14,8 @@ use kvorum_watch::{FRAGMENT_OVERHEAD_BYTES, WatchConfig, WatchLimits};
 use tokio::sync::Semaphore;
 use tracing::info;
 
+use crate::descriptor_shares;
 use crate::limits::GRPC_OVERHEAD_BYTES;
-use crate::start::descriptors;
 use crate::start::ports::PortUrls;
 
 /// Client ports that are bound, but whose clients are not served until `start_serving` is called.
@@ -108,7 +108,7 @@ pub fn worker_options(config: &Config, core: &Core, connections_max: usize) -> W
             .requests
             .connection_limits
             .client_connections
-            .unwrap_or_else(|| descriptors::clients_beside(core.connection_threads(), connections_max)),
+            .unwrap_or_else(|| descriptor_shares::clients_beside(core.connection_threads(), connections_max)),
     }
 }
 
@@ -118,7 +118,7 @@ pub fn worker_options(config: &Config, core: &Core, connections_max: usize) -> W
 /// CPU time per request.
 pub fn worker_count(config: &Config) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    config.effective_connection_threads(descriptors::default_threads(cores))
+    config.effective_connection_threads(descriptor_shares::default_threads(cores))
 }
 
 /// Says so if `--connection-threads` asks for more threads than the memory plan allows for.

@@ -71,8 +71,8 @@ fn after_proposals_are_refused_raft_takes_none_that_was_gathered_before() {
 fn renewals_wait_for_applied_entries_if_the_operator_wants_that() {
     for is_fast in [true, false] {
         let folder = tempfile::tempdir().expect("a folder");
-        let config = embed::config(&folder.path().join("data"))
-            .with(|config| config.feature_gates.fast_lease_keep_alive = is_fast);
+        let mut config = embed::config(&folder.path().join("data"));
+        config.feature_gates.fast_lease_keep_alive = is_fast;
         let member = start(&config).expect("a member starts");
         let core = member.core();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

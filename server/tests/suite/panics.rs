@@ -20,7 +20,7 @@ use kvorum_server::start::{Running, start};
 fn member() -> (tempfile::TempDir, Running) {
     let folder = tempfile::tempdir().expect("a folder");
     let mut config = embed::config(&folder.path().join("data"));
-    config.requests.connection_threads = 1;
+    config.connection_threads = 1;
     let member = start(&config).expect("a member starts");
     (folder, member)
 }

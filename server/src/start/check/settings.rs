@@ -17,7 +17,8 @@ use kvorum_telemetry::log::{Level, LogOutput, Value};
 
 use super::{Findings, Severity};
 use crate::archive_settings;
-use crate::start::{descriptors, is_first_start};
+use crate::descriptor_shares;
+use crate::start::is_first_start;
 
 /// Adds the right spelling to the refusal of an unknown flag.
 pub(super) fn with_similar_flag(Rejection { mut failure, mistake }: Rejection) -> Failure {
@@ -54,7 +55,7 @@ pub(super) fn with_fields(message: &str, fields: &[(&str, Value)]) -> String {
 
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     let auth = &config.auth;
-    if let Err(error) = descriptors::check_threads(config.requests.connection_threads) {
+    if let Err(error) = descriptor_shares::check_threads(config.requests.connection_threads) {
         findings.refuse(error);
     }
     if let Err(error) = Authenticator::new(&auth.auth_token, auth.auth_token_ttl_seconds, auth.bcrypt_cost) {

@@ -1,8 +1,8 @@
 //! `Maintenance.Snapshot`: the contents of the stream, and that nothing remains after a client disconnects.
 
+use kvorum_config::CopyLimits;
 use kvorum_disk::RealFileSystem;
 use kvorum_disk::bolt::{BoltFile, snapshot};
-use kvorum_server::config::CopyLimits;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use http::HeaderValue;
 use kvorum_base::ids::bytes_to_hex;
-use kvorum_server::config::TracesConfig;
+use kvorum_config::TracesConfig;
 use kvorum_testkit::traces::{Collector, Span, attribute};
 use kvorum_testkit::wait::{LONG, in_time};
 use prost::Message;
