@@ -1,6 +1,5 @@
 //! The value of one flag: how a text is parsed into it, and how it is read as the Rust type of the flag's constant.
 
-use std::path::Path;
 use std::time::Duration;
 
 use kvorum_base::flags::list_items;
@@ -68,7 +67,7 @@ impl Value {
     pub fn parse(flag: &Flag, text: &str, old: &Value) -> Result<Value, ValueError> {
         // etcd's flags must mean what they mean to etcd, to which quotes are part of a name or a path.
         let is_own = flag.group == Group::Own;
-        let text = if is_own && !is_name_with_quotes(flag, text) { shell::unquoted(text) } else { text };
+        let text = if is_own { shell::unquoted(text) } else { text };
         let flag_error = |error: NumberError| {
             SizeWithUnit::find(flag.name, text).map_or(ValueError::Unparsable(error.reason), ValueError::Size)
         };
@@ -139,14 +138,6 @@ impl Value {
             Kind::Ignored => Value::Nothing,
         })
     }
-}
-
-/// Whether the quotes around a path belong to the name of an existing file or folder, as they did before 0.2. Without
-/// them, the member would leave that archive or audit file behind. A quoted URL or absolute path never led to the place
-/// that was meant.
-fn is_name_with_quotes(flag: &Flag, text: &str) -> bool {
-    let is_unused_name = |bare: &str| !bare.starts_with('/') && !bare.contains(':') && !Path::new(bare).exists();
-    flag.kind == Kind::Text && shell::between_quotes(text).is_some_and(is_unused_name) && Path::new(text).exists()
 }
 
 /// A Rust type as which the value of a flag is read.

@@ -65,6 +65,4 @@ fn an_archive_with_a_doubtful_name_is_used_only_if_it_exists() {
     }
 
     check("'old'").check(0, &[" old is writable"]);
-    std::fs::create_dir(folder.join("'old'")).expect("a new folder");
-    check("'old'").check(0, &["remove the quotes", "'old' is writable"]);
 }
