@@ -430,10 +430,7 @@ fn tls_paths(parsed: &Parsed, endpoints: &[String]) -> Result<[String; 3], Failu
 /// Reads `--password-file`, unless `--password` or `--user` has the password.
 fn password_file(parsed: &Parsed) -> Result<Option<PasswordFile>, Failure> {
     let [user, password, file] = [&USER, &PASSWORD, &PASSWORD_FILE].map(|flag| parsed.value(flag));
-    // The Helm chart gives one secret in both forms, because releases before 0.2 read no file. The file's line break is
-    // no part of the password.
-    let is_copy = password.ends_with('\n') && std::fs::read_to_string(file).is_ok_and(|text| text == password);
-    if file.is_empty() || (!password.is_empty() && !is_copy) || user.contains(':') {
+    if file.is_empty() || !password.is_empty() || user.contains(':') {
         return Ok(None);
     }
     if user.is_empty() {

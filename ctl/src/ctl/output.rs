@@ -14,8 +14,8 @@ use kvorum_base::golang;
 /// The file name that means standard output.
 pub const STANDARD_STREAM: &str = "-";
 
-/// Whether a file name means standard output. To etcdctl and to releases before 0.2, `-` is a file like any other, so
-/// this warns if the caller seems to expect that file.
+/// Whether a file name means standard output. To etcdctl, `-` is a file like any other, so this warns if the caller
+/// seems to expect that file.
 pub fn is_standard_output(name: &str) -> bool {
     if name != STANDARD_STREAM {
         return false;

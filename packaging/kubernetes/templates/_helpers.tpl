@@ -1,5 +1,5 @@
-{{/* What follows from the values. `helm upgrade --reuse-values` takes the defaults from the installed chart, so every
-     value that chart 0.1.0 lacks may be missing. A helper that answers a question gives "true" or nothing. */}}
+{{/* What follows from the values. `helm upgrade --reuse-values` takes the defaults from the chart that installed the
+     release, so a value may be missing. A helper that answers a question gives "true" or nothing. */}}
 
 {{- define "kvorum.hasVolume" -}}
 {{ if ne (toJson .Values.volume.enabled) "false" }}true{{ end }}
@@ -21,28 +21,14 @@
 {{- required "set image to the image of Kvorum that you use, such as kvorum:0.5.0" $image }}
 {{- end }}
 
-{{/* The values of `global` that apply, as JSON. Chart 0.1.0 ignored them all, so they may have a type that suits only
-     other charts, and they do not apply to the image of that release. */}}
+{{/* The values of `global` that apply, as JSON. The others have a type that suits only other charts. */}}
 {{- define "kvorum.global" -}}
 {{- $used := dict }}
-{{- if not (include "kvorum.hasFirstImage" .) }}
-  {{- range $name, $kind := dict "imageRegistry" "string" "imagePullSecrets" "slice" "storageClass" "string" "defaultStorageClass" "string" }}
-    {{- $value := get ($.Values.global | default dict) $name }}
-    {{- if kindIs $kind $value }}{{ $_ := set $used $name $value }}{{ end }}
-  {{- end }}
+{{- range $name, $kind := dict "imageRegistry" "string" "imagePullSecrets" "slice" "storageClass" "string" "defaultStorageClass" "string" }}
+  {{- $value := get ($.Values.global | default dict) $name }}
+  {{- if kindIs $kind $value }}{{ $_ := set $used $name $value }}{{ end }}
 {{- end }}
-{{- if include "kvorum.ignoredRegistry" . }}{{ $_ := unset $used "imageRegistry" }}{{ end }}
 {{- toJson $used }}
-{{- end }}
-
-{{/* `global.imageRegistry`, if the members have run without it since chart 0.1.0: that registry may lack their image.
-     It applies once either value changes. */}}
-{{- define "kvorum.ignoredRegistry" -}}
-{{- $installed := include "kvorum.installed" . | fromJson }}
-{{- $registry := (.Values.global).imageRegistry | default "" | toString }}
-{{- $wasIgnored := or (not $installed.domain) (eq $registry ($installed.ignoredRegistry | default "")) }}
-{{- $image := (include "kvorum.installedContainer" . | fromJson).image | toString }}
-{{- if and $wasIgnored (eq $image (include "kvorum.givenImage" .)) }}{{ $registry }}{{ end }}
 {{- end }}
 
 {{- define "kvorum.image" -}}

@@ -86,14 +86,6 @@
 {{- if or (gt (mul .Values.members 2) $previous) (include "kvorum.runsHooks" .) }}{{ .Values.members }}{{ else }}{{ $previous }}{{ end }}
 {{- end }}
 
-{{/* Whether an installation finds the claims of only some members, and the image may be older than 0.2. Such founders do
-     not ask each other for data, so those without a claim would form an empty cluster beside the others. */}}
-{{- define "kvorum.hasSomeClaims" -}}
-{{- $claims := include "kvorum.claims" . | fromJson | len }}
-{{- $isInstalled := include "kvorum.installed" . | fromJson }}
-{{- if and (not $isInstalled) $claims (lt $claims (int .Values.members)) (not (include "kvorum.takesNewFlags" .)) }}true{{ end }}
-{{- end }}
-
 {{/* The members that may form a new cluster, which they do only if all of them have no data. Once a cluster is known to
      exist, there are none: if all its volumes are lost, clients must not get an empty store. A ready member and a
      change of size show that it exists. Pods without volumes are meant to begin anew. */}}
@@ -101,7 +93,7 @@
 {{- $installed := include "kvorum.installed" . | fromJson }}
 {{- $isReady := (include "kvorum.installedSet" . | fromJson).status | default dict | dig "readyReplicas" 0 }}
 {{- $isResized := ne (include "kvorum.previousMembers" . | int) (int .Values.members) }}
-{{- $exists := or (and $installed (not $installed.founders)) $isReady $isResized .Values.previousMembers (include "kvorum.hasSomeClaims" .) }}
+{{- $exists := or (and $installed (not $installed.founders)) $isReady $isResized .Values.previousMembers }}
 {{- $founders := list }}
 {{- if or (not $exists) (not (include "kvorum.hasVolume" .)) }}
   {{- range until (int .Values.members) }}

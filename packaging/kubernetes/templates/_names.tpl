@@ -5,8 +5,7 @@
 {{- end }}
 
 {{/* The name that all objects have, or begin with. It is the name of the release unless a value asks for Helm's usual
-     RELEASE-CHART. `enabled` does so in a dependency: chart 0.1.0 refused that value, so none of its releases
-     has it. */}}
+     RELEASE-CHART. `enabled` does so in a dependency. */}}
 {{- define "kvorum.fullname" -}}
 {{- $isDependency := and (not .Chart.IsRoot) (hasKey .Values "enabled") }}
 {{- $chart := .Values.nameOverride | default .Chart.Name }}

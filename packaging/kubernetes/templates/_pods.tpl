@@ -60,7 +60,7 @@ securityContext: {{ mergeOverwrite $security (include "kvorum.securityContext" .
 {{- end }}
 
 {{/* The `template` of a job that runs kvorumctl as root until it succeeds. It takes `chart`, `arguments` and the
-     service's `port`, and may take further `variables`. */}}
+     service's `port`. */}}
 {{- define "kvorum.jobTemplate" -}}
 {{- $job := . }}
 {{- with .chart }}
@@ -85,7 +85,7 @@ spec:
       env:
         - name: KVORUMCTL_ENDPOINTS
           value: {{ include "kvorum.scheme" . }}://{{ include "kvorum.service" . }}:{{ $job.port }}
-        {{- print (include "kvorum.rootEnvironment" .) ($job.variables | default "") | indent 8 }}
+        {{- include "kvorum.rootEnvironment" . | indent 8 }}
       volumeMounts: {{- include "kvorum.rootMounts" . | default "[]" | indent 8 }}
   volumes: {{- include "kvorum.rootVolumes" . | default "[]" | indent 4 }}
 {{- end }}

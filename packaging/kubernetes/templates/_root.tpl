@@ -14,22 +14,17 @@
 {{- if get $data (include "kvorum.rootPasswordKey" .) | b64dec | hasSuffix "\n" }}true{{ end }}
 {{- end }}
 
-{{/* Whether the installed release has enabled authentication with the same secret. Chart 0.1.0 has not recorded it. */}}
-{{- define "kvorum.isSecretKept" -}}
-{{- $secret := .Values.auth.rootPasswordSecret | default "" }}
-{{- with include "kvorum.installed" . | fromJson }}{{ if eq $secret (dig "passwordSecret" $secret .) }}true{{ end }}{{ end }}
-{{- end }}
-
 {{/* Whether the secret was deleted after root got its password. Pods that log in by certificate do without it. A
      parent chart may be about to create the secret. */}}
 {{- define "kvorum.isSecretDeleted" -}}
 {{- $isMissing := and .Values.auth.rootPasswordSecret (not (include "kvorum.passwordSecret" . | fromJson)) }}
 {{- $hasRun := and .Chart.IsRoot ((include "kvorum.installedSet" . | fromJson).status).readyReplicas }}
-{{- if and $isMissing $hasRun (include "kvorum.isSecretKept" .) (include "kvorum.hasClientCertificates" .) }}true{{ end }}
+{{- $isKept := eq (toString .Values.auth.rootPasswordSecret) (toString (include "kvorum.installed" . | fromJson).passwordSecret) }}
+{{- if and $isMissing $hasRun $isKept (include "kvorum.hasClientCertificates" .) }}true{{ end }}
 {{- end }}
 
-{{/* Whether a line break at the end of the secret is part of root's password. Chart 0.1.0 made it so, because it gave
-     the password to its pods in a variable. Such a release keeps the variable until the secret is corrected. */}}
+{{/* Whether a line break at the end of the secret is part of root's stored password, because the installed pods get the
+     secret in a variable. They keep the variable until the secret is corrected. */}}
 {{- define "kvorum.passwordHasLineBreak" -}}
 {{- range (include "kvorum.installedContainer" . | fromJson).env }}
   {{- if and (eq .name "KVORUMCTL_PASSWORD") (eq (toString ((.valueFrom).secretKeyRef).name) (toString $.Values.auth.rootPasswordSecret)) }}
@@ -43,7 +38,7 @@
 {{- if and .Values.auth.rootPasswordSecret $isNeeded (not (include "kvorum.isSecretDeleted" .)) }}true{{ end }}
 {{- end }}
 
-{{/* The volume and the file with the password. Chart 0.1.0 left their names free for the user's own volumes. */}}
+{{/* The volume and the file with the password. They avoid the names of the user's own volumes. */}}
 {{- define "kvorum.passwordVolume" -}}
 {{- range .Values.extraVolumes }}{{ if eq (toString .name) "root-password" }}kvorum-{{ end }}{{ end }}root-password
 {{- end }}
@@ -64,23 +59,13 @@
 {{- if include "kvorum.hasClientCertificates" . }}
 - {name: KVORUMCTL_CERT, value: /etc/kvorum/root/tls.crt}
 - {name: KVORUMCTL_KEY, value: /etc/kvorum/root/tls.key}
-{{- else }}
-{{- include "kvorum.rootPassword" . }}
-{{- end }}
-{{- end }}
-
-{{/* The variables with which kvorumctl logs in by the password. Before 0.2, it cannot read a password from a file. */}}
-{{- define "kvorum.rootPassword" -}}
-{{- if .Values.auth.rootPasswordSecret }}
-{{- $mayBeOld := not (include "kvorum.takesNewFlags" .) }}
-{{- $keepsLineBreak := or (include "kvorum.passwordHasLineBreak" .) (and $mayBeOld (include "kvorum.secretHasLineBreak" .)) }}
+{{- else if .Values.auth.rootPasswordSecret }}
 - {name: KVORUMCTL_USER, value: root}
-{{- if or $mayBeOld $keepsLineBreak }}
+{{- if include "kvorum.passwordHasLineBreak" . }}
 - name: KVORUMCTL_PASSWORD
   valueFrom:
     secretKeyRef: {name: {{ quote .Values.auth.rootPasswordSecret }}, key: {{ include "kvorum.rootPasswordKey" . | quote }}}
-{{- end }}
-{{- if and (include "kvorum.mountsPassword" .) (not (or $keepsLineBreak (include "kvorum.hasFirstImage" .))) }}
+{{- else }}
 - {name: KVORUMCTL_PASSWORD_FILE, value: {{ include "kvorum.passwordFile" . }}}
 {{- end }}
 {{- end }}
@@ -107,9 +92,5 @@
     secretName: {{ quote .Values.auth.rootPasswordSecret }}
     items: [{key: {{ include "kvorum.rootPasswordKey" . | quote }}, path: root}]
     defaultMode: 0440
-    {{- if not (include "kvorum.takesNewFlags" .) }}
-    # Programs before 0.2 do not need the file. Newer ones do not start without it.
-    optional: true
-    {{- end }}
 {{- end }}
 {{- end }}

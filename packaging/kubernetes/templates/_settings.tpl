@@ -68,9 +68,7 @@
 - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ include "kvorum.domain" . }}:2379
 - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
 - --listen-metrics-urls=http://0.0.0.0:2381
-{{- if include "kvorum.takesNewFlags" . }}
 - --auto-repair
-{{- end }}
 {{ include "kvorum.compactionFlags" . }}
 {{- if .Values.tls.enabled }}
 - --cert-file=/etc/kvorum/member/tls.crt

@@ -15,17 +15,8 @@ WARNING: tls.source=cert-manager has no effect without tls.enabled: no connectio
 WARNING: the name {{ $name }} begins with a digit, which older versions of Kubernetes refuse for a service.
 {{- end }}
 
-{{- if include "kvorum.hasFirstImage" . }}
-WARNING: the image is older than 0.2, so members do not repair damaged data. Use the image of {{ .Chart.AppVersion }}.
-{{- end }}
-{{- if and .Values.auth.enabled (not (include "kvorum.takesNewFlags" .)) }}
-WARNING: if the image is older than 0.2, authentication is enabled only once the job {{ trunc 49 $name }}-auth-* has completed. With a newer image that has its release as its tag, no job is needed.
-{{- end }}
 {{- if and .Values.auth.enabled (include "kvorum.isSecretDeleted" .) }}
 WARNING: the secret {{ .Values.auth.rootPasswordSecret }} of auth.rootPasswordSecret does not exist, so the members do not use it. Create it, or empty the value.
-{{- end }}
-{{- if include "kvorum.hasSomeClaims" . }}
-WARNING: only some members have a claim, so no new cluster is founded. If the claims are empty, uninstall, delete them, and install again.
 {{- end }}
 {{- if and .Values.tls.enabled (eq (toString .Values.tls.source) "helm") (not (include "kvorum.isClusterAsked" .)) }}
 WARNING: each rendering has a new certificate authority. After the first start, set tls.source=existing and previousMembers={{ .Values.members }}.
@@ -52,7 +43,7 @@ WARNING: force-new-cluster is meant for one start. Remove it once the member run
 {{- $used := include "kvorum.global" . | fromJson }}
 {{- range list "imageRegistry" "imagePullSecrets" "storageClass" "defaultStorageClass" }}
   {{- if and (get ($.Values.global | default dict) .) (not (hasKey $used .)) }}
-WARNING: global.{{ . }} is ignored, as by chart 0.1.0. docs/kubernetes.md says when it applies.
+WARNING: global.{{ . }} is ignored, because it is not {{ ternary "a list" "a text" (eq . "imagePullSecrets") }}.
   {{- end }}
 {{- end }}
 {{- end }}

@@ -79,15 +79,13 @@
   {{- fail (printf "remove --force-new-cluster from extraFlags, and ETCD_FORCE_NEW_CLUSTER from extraEnv: each pod would become a cluster of its own. If the majority is lost, run `kubectl -n %s exec -it POD -- kvorumutl recover --data-dir /var/lib/kvorum/data` in a pod that has its data" $namespace) }}
 {{- end }}
 
-{{- /* Under another name, Helm would delete the members and start an empty cluster with a new authority. The
-       StatefulSet of chart 0.1.0 has no label helm.sh/chart. */}}
+{{- /* Under another name, Helm would delete the members and start an empty cluster with a new authority. */}}
 {{- if .Release.IsUpgrade }}
   {{- $recorded := ((lookup "v1" "ConfigMap" .Release.Namespace (print $name "-location")).data).namespace }}
   {{- range uniq (compact (list $namespace .Release.Namespace $recorded)) }}
     {{- range (lookup "apps/v1" "StatefulSet" . "").items }}
       {{- $labels := .metadata.labels | default dict }}
-      {{- $chart := get $labels "helm.sh/chart" | default (print (get $labels "app.kubernetes.io/name") "-0") }}
-      {{- $isOwn := or (regexMatch (printf "^%s-[0-9]" $.Chart.Name) $chart) (eq $chart "kvorum-0") }}
+      {{- $isOwn := regexMatch (printf "^%s-[0-9]" $.Chart.Name) (get $labels "helm.sh/chart") }}
       {{- $isOfRelease := eq (get $labels "app.kubernetes.io/instance") $.Release.Name }}
       {{- if and $isOwn $isOfRelease (or (ne .metadata.name $name) (ne .metadata.namespace $namespace)) }}
         {{- fail (printf "the members are installed as %s in the namespace %s, and cannot move to %s in %s: set fullnameOverride=%s, and keep the namespace" .metadata.name .metadata.namespace $name $namespace .metadata.name) }}
@@ -111,9 +109,11 @@
 {{- if and $installed (ne $installed.scheme (include "kvorum.scheme" .)) }}
   {{- fail "tls.enabled cannot be changed, because the members know each other by their URLs: restore a backup into a new release" }}
 {{- end }}
-{{- $installedDomain := $installed.domain | default (printf "%s-members.%s.svc" $name $namespace) }}
-{{- if and $installed (ne $installedDomain (include "kvorum.domain" .)) }}
-  {{- fail (printf "bitnamiAddresses and clusterDomain cannot be changed, because the members know each other by their names in %s" $installedDomain) }}
+{{- if and $installed (not $installed.domain) }}
+  {{- fail "this release is from a chart that is too old: upgrade it with the chart of Kvorum 0.4.0 first" }}
+{{- end }}
+{{- if and $installed (ne $installed.domain (include "kvorum.domain" .)) }}
+  {{- fail (printf "bitnamiAddresses and clusterDomain cannot be changed, because the members know each other by their names in %s" $installed.domain) }}
 {{- end }}
 
 {{- /* Kubernetes would refuse these changes of the StatefulSet too, but only after Helm has changed the services. */}}

@@ -14,9 +14,6 @@ data:
   {{- if include "kvorum.reclaims" . }}
   reclaims: "true"
   {{- end }}
-  {{- with include "kvorum.ignoredRegistry" . }}
-  ignoredRegistry: {{ quote . }}
-  {{- end }}
   restore: {{ with include "kvorum.restoreFlags" . }}{{ sha256sum . | quote }}{{ else }}""{{ end }}
 {{- with include "kvorum.defaultsSource" . | fromJson }}
 ---

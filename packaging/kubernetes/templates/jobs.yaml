@@ -29,19 +29,3 @@ spec:
   backoffLimit: 1000
   template: {{- $template | nindent 4 }}
 {{- end }}
-
-{{- if and .Values.auth.enabled (not (include "kvorum.takesNewFlags" .)) }}
-{{- $arguments := list "auth" "enable" "--add-root" (printf "--no-password=%t" (empty .Values.auth.rootPasswordSecret)) }}
-{{- /* Root gets the password with which the job logs in. */}}
-{{- $password := and (include "kvorum.hasClientCertificates" .) (include "kvorum.rootPassword" .) }}
-{{- $job := dict "chart" . "arguments" $arguments "port" (include "kvorum.servicePort" .) "variables" $password }}
-{{- $template := include "kvorum.jobTemplate" $job }}
----
-# Members before 0.2 do not enable authentication themselves.
-apiVersion: batch/v1
-kind: Job
-metadata: {{- include "kvorum.jobMetadata" (dict "chart" . "suffix" "-auth" "template" $template) | nindent 2 }}
-spec:
-  backoffLimit: 1000
-  template: {{- $template | nindent 4 }}
-{{- end }}

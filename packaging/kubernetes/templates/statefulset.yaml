@@ -80,7 +80,7 @@ spec:
             - {{ . }}
             {{- end }}
             {{- end }}
-            {{- if and .Values.auth.enabled (include "kvorum.takesNewFlags" .) }}
+            {{- if .Values.auth.enabled }}
             - --require-auth
             {{- if include "kvorum.mountsPassword" . }}
             - --root-password-file={{ include "kvorum.passwordFile" . }}
@@ -109,20 +109,11 @@ spec:
             # The chart cannot refuse this variable in extraEnvFrom, where it would make each pod a cluster of its own.
             - {name: ETCD_FORCE_NEW_CLUSTER, value: "false"}
             {{- end }}
-            {{- if not (or (include "kvorum.takesNewFlags" .) (hasKey $replaced "KVORUM_AUTO_REPAIR")) }}
-            - {name: KVORUM_AUTO_REPAIR, value: "true"}
-            {{- end }}
             {{- if and (include "kvorum.reclaims" .) (not (hasKey $replaced "KVORUM_AUTO_RECLAIM")) }}
             - {name: KVORUM_AUTO_RECLAIM, value: "true"}
             {{- end }}
-            {{- $variables := include "kvorum.authVariables" . | fromJson }}
-            {{- range $variable, $value := $variables }}
-            - {name: {{ $variable }}, value: {{ quote $value }}}
-            {{- end }}
             {{- range include "kvorum.extraEnv" . | fromJsonArray }}
-            {{- if not (hasKey $variables (toString .name)) }}
             - {{ toJson . }}
-            {{- end }}
             {{- end }}
           {{- if or $archive.credentialsSecret .Values.extraEnvFrom }}
           envFrom:

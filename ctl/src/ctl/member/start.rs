@@ -187,7 +187,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
             (local.peer_urls.iter().map(named).collect::<Vec<_>>().join(","), "existing")
         }
         Start::AskFounders => {
-            // A variable, because etcd and earlier releases refuse flags that they do not know.
+            // A variable, because etcd refuses flags that it does not know.
             command.env("KVORUM_WAIT_FOR_FOUNDERS", "true");
             (local.founders.to_owned(), "new")
         }

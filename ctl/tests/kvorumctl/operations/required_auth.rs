@@ -91,24 +91,6 @@ fn a_byte_order_mark_is_no_part_of_a_password_and_locks_nobody_out() {
 }
 
 #[test]
-fn a_password_that_is_a_copy_of_its_file_loses_the_line_break() {
-    run(async {
-        let mut site = Site::start(&Program::new("m", &tools::kvorum()), 1, &[]).await;
-        let folder = Folder::new();
-        site.cluster.members[0].kill();
-        site.cluster.members[0].set_flags(flags(&folder).into());
-        write(folder.path(), "password", "secret\n");
-        site.cluster.members[0].restart().expect("it starts");
-
-        for (password, code) in [("secret\n", 0), ("other\n", 1)] {
-            let mut get = site.command(&format!("get key --user=root --password-file={}", folder.file("password")));
-            get.env("KVORUMCTL_PASSWORD", password);
-            assert_eq!(finish(get, "").code.min(1), code, "{password:?}");
-        }
-    });
-}
-
-#[test]
 fn settings_that_would_shut_root_out_are_refused() {
     let folder = Folder::new();
     let file = |name, text: &str| format!("--root-password-file={}", write(folder.path(), name, text).display());

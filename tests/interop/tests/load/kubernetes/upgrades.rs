@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use kvorum_interop::releases;
 use kvorum_testkit::certificates::write;
 use kvorum_testkit::tools;
 use serde_json::{Value, json};
@@ -10,13 +11,11 @@ use serde_json::{Value, json};
 use super::manifests;
 use super::release::{Release, block_of_manual, parent_chart};
 
-/// The release that has chart 0.1.0.
-const FIRST_CHART: &str = "6107341b";
-
-/// Unpacks chart 0.1.0 from the git history. None if the test must be skipped.
-fn first_chart(release: &Release) -> Option<PathBuf> {
+/// Unpacks the chart of the last release from the git history. None if the test must be skipped.
+fn previous_chart(release: &Release) -> Option<PathBuf> {
+    let commit = releases::Release::previous().commit;
     let mut git = Command::new(tools::or_skip(tools::program("git"))?);
-    git.current_dir(tools::workspace_root()).args(["archive", FIRST_CHART, "packaging/kubernetes", "--output"]);
+    git.current_dir(tools::workspace_root()).args(["archive", &commit, "packaging/kubernetes", "--output"]);
     let file = release.folder().join("chart.tar");
     tools::or_skip(tools::run(git.arg(&file)))?;
     let mut archive = tar::Archive::new(std::fs::File::open(file).expect("git has written the file"));
@@ -47,6 +46,10 @@ fn objects(release: &Release) -> String {
     release.kubectl(&format!("get statefulsets,services,configmaps,secrets,pdb -l owner!=helm -o {columns}"))
 }
 
+fn pod(release: &Release) -> Value {
+    release.get("statefulset/db")["spec"]["template"]["spec"].take()
+}
+
 /// What clients and members must keep: the authority, root's certificate, and the members' key.
 fn credentials(release: &Release) -> [Value; 4] {
     let data = |secret| release.get(&format!("secret/{secret}"))["data"].take();
@@ -55,12 +58,12 @@ fn credentials(release: &Release) -> [Value; 4] {
 }
 
 #[tokio::test]
-async fn a_release_of_the_first_chart_keeps_its_objects_members_and_authority() {
+async fn a_release_of_the_previous_chart_keeps_its_objects_members_and_authority() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
-    let Some(chart) = first_chart(&release) else { return };
+    let Some(chart) = previous_chart(&release) else { return };
     release.chart = chart;
-    // That chart ignored the storage class, and Kubernetes stores the size as 1Gi.
+    // Kubernetes stores the size as 1Gi.
     let members = release.set("auth.enabled=true,global.storageClass=fast,volume.size=1024Mi").await;
     release.node.exec("db-0", "kvorumctl put greeting hello").check(0, &[]);
     release.report_ready(3);
@@ -75,74 +78,67 @@ async fn a_release_of_the_first_chart_keeps_its_objects_members_and_authority() 
     release.check_key("db-2");
     assert_eq!((objects(&release), credentials(&release)), before);
     assert_eq!(claims(&release), earlier_claims);
+    assert_eq!(certificate(&release), earlier_certificate);
 
-    // The members' certificate gets its further names once.
-    let with_all_names = certificate(&release);
-    assert_ne!(with_all_names, earlier_certificate);
     let chart = release.chart.display();
     release.helm(&format!("upgrade db {chart} --reset-then-reuse-values")).expect("the new defaults fit too");
+    assert_eq!(certificate(&release), earlier_certificate);
+    assert_eq!((objects(&release), credentials(&release)), before);
+
+    // The members' certificate gets further names once, for the same key.
+    release.apply("tls.extraHosts={db.example.org}").expect("it is upgraded");
+    let with_all_names = certificate(&release);
+    assert_ne!(with_all_names, earlier_certificate);
+    release.apply("members=3").expect("it is upgraded");
     assert_eq!(certificate(&release), with_all_names);
     assert_eq!((objects(&release), credentials(&release)), before);
 }
 
+/// With a tag that names no release, the previous chart gives the pods root's password in a variable.
 #[tokio::test]
-async fn a_password_that_the_first_chart_set_with_a_line_break_still_works() {
+async fn the_pods_read_the_password_from_its_file_unless_it_is_stored_with_a_line_break() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
-    let Some(chart) = first_chart(&release) else { return };
+    let Some(chart) = previous_chart(&release) else { return };
     release.chart = chart;
-    write(release.folder(), "password", "secret\n");
-    release.kubectl("create secret generic root --from-file=password");
-    release.set("members=1,tls.enabled=false,auth.enabled=true,auth.rootPasswordSecret=root").await;
-    release.node.exec("db-0", "kvorumctl put greeting hello").check(0, &[]);
+    release.kubectl("create secret generic root --from-literal=password=secret");
+    release.apply("tls.enabled=false,auth.enabled=true,auth.rootPasswordSecret=root").expect("it is installed");
 
     release.chart = manifests::folder();
-    for _ in 0..2 {
-        release.set("members=1").await;
-        release.check_key("db-0");
+    for (password, variable) in [("secret\n", "KVORUMCTL_PASSWORD"), ("secret", "KVORUMCTL_PASSWORD_FILE")] {
+        release.kubectl(&format!("patch secret root --patch={}", json!({"stringData": {"password": password}})));
+        for _ in 0..2 {
+            release.apply("members=3").expect("it is upgraded");
+            let variables = pod(&release)["containers"][0]["env"].to_string();
+            assert_eq!(variables.matches("KVORUMCTL_PASSWORD").count(), 1, "{variables}");
+            assert!(variables.contains(&format!("\"{variable}\"")), "{variables}");
+        }
     }
 }
 
-/// The tag `kvorum` does not tell whether the programs are older than 0.2.
 #[tokio::test]
-async fn unchanged_values_give_an_old_image_nothing_that_it_lacks() {
+async fn an_upgrade_does_without_a_secret_that_was_deleted_once_root_had_its_password() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
-    let Some(chart) = first_chart(&release) else { return };
-    let pod = |release: &Release| release.get("statefulset/db")["spec"]["template"]["spec"].take();
-    let has_flags = |release: &Release| pod(release).to_string().contains("--require-auth");
-
-    // The secret was deleted once root had its password.
+    let Some(chart) = previous_chart(&release) else { return };
     release.chart = chart;
-    release.apply("auth.enabled=true,auth.rootPasswordSecret=gone,global.imageRegistry=example.org").expect("it runs");
+    release.apply("auth.enabled=true,auth.rootPasswordSecret=gone").expect("it is installed");
     release.report_ready(3);
+
     release.chart = manifests::folder();
     for _ in 0..2 {
         let notes = release.apply("members=3").expect("it is upgraded");
-        assert!(notes.contains("global.imageRegistry is ignored") && notes.contains("secret gone"), "{notes}");
-        assert_eq!(pod(&release)["containers"][0]["image"], "kvorum");
-        assert!(!has_flags(&release) && !pod(&release).to_string().contains("gone"));
+        assert!(notes.contains("secret gone"), "{notes}");
+        let pod = pod(&release).to_string();
+        assert!(pod.contains("--require-auth") && !pod.contains("gone"), "{pod}");
     }
-
-    // Members that run with the flags keep them under any tag.
-    release.apply("image=kvorum:0.2.0").expect("it is upgraded");
-    assert_eq!(pod(&release)["containers"][0]["image"], "example.org/kvorum:0.2.0");
-    release.apply("members=3").expect("it is upgraded");
-    assert!(has_flags(&release));
-
-    // Old founders would not ask the restored member for its data.
-    release.uninstall();
-    release.create_claim("data-db-0");
-    let notes = release.apply("members=3").expect("it is installed");
-    assert!(notes.contains("only some members have a claim"), "{notes}");
-    assert_eq!(release.get("configmap/db")["data"]["founders"], "");
 }
 
 #[tokio::test]
 async fn nothing_replaces_or_deletes_the_authority() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
-    let Some(first) = first_chart(&release) else { return };
+    let Some(previous) = previous_chart(&release) else { return };
     define_kinds_of_cert_manager(&release);
     let apply_template = |release: &Release, flags: &str| {
         let line = format!("template db {} --set=image=kvorum", manifests::folder().display());
@@ -156,7 +152,7 @@ async fn nothing_replaces_or_deletes_the_authority() {
         }
     };
 
-    for chart in [first, manifests::folder()] {
+    for chart in [previous, manifests::folder()] {
         release.chart = chart;
         release.apply("tls.users={app}").expect("it is installed");
         let before = credentials(&release);
@@ -244,11 +240,11 @@ async fn what_would_lose_the_members_is_refused_and_a_volume_grows() {
 }
 
 #[tokio::test]
-async fn a_dependency_on_the_first_chart_keeps_its_names() {
+async fn a_dependency_on_the_previous_chart_keeps_its_names() {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
-    let Some(first) = first_chart(&release) else { return };
-    release.chart = parent_chart(release.folder(), &first, &["store"]);
+    let Some(previous) = previous_chart(&release) else { return };
+    release.chart = parent_chart(release.folder(), &previous, &["store"]);
     release.apply("store.image=kvorum").expect("it is installed");
     let before = (objects(&release), credentials(&release));
 

@@ -35,18 +35,13 @@ const EFFECTS: &[(&str, &str)] = &[
     ("clusterDomain=example.org,tls.source=cert-manager", "db-0.db-members.default.svc.example.org"),
     ("bitnamiAddresses=true", "db-0.db-headless.default.svc.cluster.local:2380"),
     ("tls.enabled=false", "http://0.0.0.0:2379"),
-    (
-        "tls.requireClientCertificates=false,auth.enabled=true,auth.rootPasswordSecret=r,image=kvorum:0.2.0",
-        "KVORUMCTL_PASSWORD_FILE",
-    ),
+    ("tls.requireClientCertificates=false,auth.enabled=true,auth.rootPasswordSecret=r", "KVORUMCTL_PASSWORD_FILE"),
     ("tls.source=cert-manager", "encoding: PKCS8"),
     ("tls.users={app}", "name: db-user-app"),
     ("tls.clients={web}", "name: db-client-web"),
     ("tls.extraHosts={192.0.2.1},tls.source=cert-manager", "\"::1\",\"192.0.2.1\"]"),
-    ("auth.enabled=true", "KVORUM_REQUIRE_AUTH"),
-    ("auth.enabled=true,image=kvorum:0.2.0", "--require-auth"),
-    ("auth.rootPasswordSecret=r,auth.enabled=true", "KVORUM_ROOT_PASSWORD_FILE"),
-    ("auth.rootPasswordSecret=r,auth.enabled=true,image=kvorum:0.2.0", "--root-password-file"),
+    ("auth.enabled=true", "--require-auth"),
+    ("auth.rootPasswordSecret=r,auth.enabled=true", "--root-password-file"),
     ("auth.rootPasswordKey=word,auth.enabled=true,auth.rootPasswordSecret=r", "key: \"word\""),
     ("volume.enabled=false", "emptyDir: {sizeLimit: \"12Gi\"}"),
     ("volume.size=1Gi", "storage: \"1Gi\""),
@@ -201,30 +196,27 @@ fn each_value_is_used_or_refused() {
 #[test]
 fn a_setting_of_the_user_replaces_that_of_the_chart() {
     let Some(helm) = Helm::find() else { return };
-    for image in ["kvorum:0.2.0", "kvorum:own"] {
-        let render =
-            |values: &str| helm.template(&format!("image={image},tls.source=existing,{values}"), &[]).expect(values);
-        for (variable, flag) in [
-            ("ETCD_AUTO_COMPACTION_RETENTION", "--auto-compaction-retention"),
-            ("ETCD_LISTEN_METRICS_URLS", "--listen-metrics-urls"),
-            ("KVORUM_AUTO_REPAIR", "--auto-repair"),
-        ] {
-            let rendered = render(&format!("extraEnv[0].name={variable},extraEnv[0].value=mark"));
-            assert!(rendered.contains("mark") && !rendered.contains(flag), "{rendered}");
-            assert_eq!(rendered.matches(variable).count(), 1, "{rendered}");
-        }
+    let render = |values: &str| helm.template(&format!("tls.source=existing,{values}"), &[]).expect(values);
+    for (variable, flag) in [
+        ("ETCD_AUTO_COMPACTION_RETENTION", "--auto-compaction-retention"),
+        ("ETCD_LISTEN_METRICS_URLS", "--listen-metrics-urls"),
+        ("KVORUM_AUTO_REPAIR", "--auto-repair"),
+    ] {
+        let rendered = render(&format!("extraEnv[0].name={variable},extraEnv[0].value=mark"));
+        assert!(rendered.contains("mark") && !rendered.contains(flag), "{rendered}");
+        assert_eq!(rendered.matches(variable).count(), 1, "{rendered}");
+    }
 
-        let rendered = render("extraEnv[0].name=ETCD_PEER_CLIENT_CERT_AUTH,extraEnv[0].value=");
-        assert!(rendered.contains("--peer-client-cert-auth") && !rendered.contains("_CERT_AUTH"), "{rendered}");
+    let rendered = render("extraEnv[0].name=ETCD_PEER_CLIENT_CERT_AUTH,extraEnv[0].value=");
+    assert!(rendered.contains("--peer-client-cert-auth") && !rendered.contains("_CERT_AUTH"), "{rendered}");
 
-        // The last source wins, and a variable beside its flag would end the server.
-        let rendered = render("extraEnvFrom[0].secretRef.name=mark,extraFlags={--auto-compaction-retention=0}");
-        let (before, after) = rendered.split_once("configMapRef: {name: db-defaults}").expect("it is a source");
-        assert!(before.contains("ETCD_AUTO_COMPACTION_MODE: periodic") && after.contains("mark"), "{rendered}");
-        assert!(rendered.contains(r#"{name: ETCD_FORCE_NEW_CLUSTER, value: "false"}"#), "{rendered}");
-        for overriding in ["--auto-compaction-mode", "--auto-repair", "name: KVORUM_AUTO_REPAIR", "_RETENTION"] {
-            assert!(!rendered.contains(overriding), "{overriding}: {rendered}");
-        }
+    // The last source wins, and a variable beside its flag would end the server.
+    let rendered = render("extraEnvFrom[0].secretRef.name=mark,extraFlags={--auto-compaction-retention=0}");
+    let (before, after) = rendered.split_once("configMapRef: {name: db-defaults}").expect("it is a source");
+    assert!(before.contains("ETCD_AUTO_COMPACTION_MODE: periodic") && after.contains("mark"), "{rendered}");
+    assert!(rendered.contains(r#"{name: ETCD_FORCE_NEW_CLUSTER, value: "false"}"#), "{rendered}");
+    for overriding in ["--auto-compaction-mode", "--auto-repair", "name: KVORUM_AUTO_REPAIR", "_RETENTION"] {
+        assert!(!rendered.contains(overriding), "{overriding}: {rendered}");
     }
 }
 
