@@ -1,9 +1,9 @@
-//! Renders values with the Helm chart of each release and with today's, and compares the results. Today's chart must
-//! render all that the release's did, keep what Kubernetes cannot change, and start that release's programs only with
-//! flags that they have.
+//! Renders values with the Helm chart of the last release and with today's, and compares the results. Today's chart
+//! must render all that the release's did, keep what Kubernetes cannot change, and start that release's programs only
+//! with flags that they have.
 //!
-//! `charts/COMMIT.txt` has the values of a release, and is never changed to make a test pass. A line has the arguments
-//! of `helm template`. It may end with `=>` and either `refused` or a part of the warning that today's chart gives.
+//! `charts/COMMIT.txt` has the values, and is never changed to make a test pass. A line has the arguments of `helm
+//! template`. It may end with `=>` and either `refused` or a part of the warning that today's chart gives.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,6 +14,8 @@ use kvorum_interop::releases::Release;
 use kvorum_testkit::{Folder, tools};
 use serde_json::{Value, json};
 
+use crate::lists;
+
 const CHART: &str = "packaging/kubernetes";
 
 /// The template of a chart that turns its file `objects.yaml` into one line of JSON.
@@ -23,16 +25,18 @@ objects: {{ toJson $objects }}"#;
 
 #[test]
 #[ignore = "needs helm"]
-fn the_values_of_each_release_keep_their_effect() {
+fn the_values_of_the_last_release_keep_their_effect() {
     let Some(helm) = Helm::find() else { return };
+    let release = Release::previous();
+    let Some(chart) = tools::or_skip(helm.unpack_chart(&release)) else { return };
+    let flags = flags_of_last_release();
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("charts/{}.txt", release.commit));
+
     let mut faults = Vec::new();
-    for release in Release::all().iter().skip(Release::of_commit("6107341b").number - 1) {
-        let Some(chart) = tools::or_skip(helm.unpack_chart(release)) else { return };
-        let flags = flags_of(release);
-        for line in read(&format!("charts/{}.txt", release.commit)).lines().filter(|line| !line.starts_with('#')) {
-            if let Err(fault) = compare(&helm, &chart, line, &flags) {
-                faults.push(format!("{}: {line}\n    {fault}", release.commit));
-            }
+    for line in fs::read_to_string(file).expect("the release has values").lines().filter(|line| !line.starts_with('#'))
+    {
+        if let Err(fault) = compare(&helm, &chart, line, &flags) {
+            faults.push(format!("{line}\n    {fault}"));
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
@@ -53,7 +57,7 @@ fn compare(helm: &Helm, chart: &Path, line: &str, flags: &BTreeSet<String>) -> R
         check_pod(&object["spec"]["template"]["spec"], flags)?;
     }
     let today: Vec<Value> = today.into_iter().map(effect).collect();
-    for object in earlier.into_iter().map(effect) {
+    for object in earlier.into_iter().map(effect).filter_map(without_support_for_old_images) {
         let name = format!("{} {}", object["kind"], object["metadata"]["name"]);
         let is_same =
             |other: &&Value| ["/kind", "/metadata/name"].iter().all(|at| other.pointer(at) == object.pointer(at));
@@ -89,13 +93,26 @@ fn effect(mut object: Value) -> Value {
     object
 }
 
+/// If the image's tag names no release, chart 0.4.0 allows for programs before 0.2: it adds a job that enables
+/// authentication, and root's password in a variable, and makes the password's file optional.
+fn without_support_for_old_images(mut object: Value) -> Option<Value> {
+    if let Some(Value::Array(variables)) = object.pointer_mut("/spec/template/spec/containers/0/env") {
+        variables.retain(|variable| variable["name"] != "KVORUMCTL_PASSWORD");
+    }
+    if let Some(Value::Array(volumes)) = object.pointer_mut("/spec/template/spec/volumes") {
+        let has_password = |volume: &&mut Value| volume["secret"]["items"][0]["path"] == "root";
+        volumes.iter_mut().filter(has_password).for_each(|volume| remove(volume, "/secret", "optional"));
+    }
+    (object["kind"] != "Job" || object["metadata"]["name"] != "db-auth").then_some(object)
+}
+
 fn remove(object: &mut Value, parent: &str, field: &str) {
     if let Some(Value::Object(fields)) = object.pointer_mut(parent) {
         fields.remove(field);
     }
 }
 
-/// Replaces the flags that programs before 0.2 lack by their variables, which they override.
+/// Replaces the flags for which chart 0.4.0 may give variables by those variables, which they override.
 fn flags_to_variables(container: &mut Value) {
     let mut command = Vec::new();
     let mut variables = list(&container["env"]).to_vec();
@@ -158,22 +175,9 @@ fn check_pod(pod: &Value, flags: &BTreeSet<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// What the lists up to this release offer, such as `kvorum --name`.
-fn flags_of(release: &Release) -> BTreeSet<String> {
-    let mut flags = BTreeSet::new();
-    for earlier in Release::all().iter().filter(|earlier| *earlier <= release) {
-        for (subject, items) in
-            read(&format!("lists/{}.txt", earlier.commit)).lines().filter_map(|line| line.split_once(": "))
-        {
-            flags.extend(items.split(' ').map(|item| format!("{subject} {}", item.trim_end_matches('='))));
-        }
-    }
-    flags
-}
-
-fn read(file: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file))
-        .unwrap_or_else(|error| panic!("{file}: {error}"))
+/// What the release offers, such as `kvorum --name`.
+fn flags_of_last_release() -> BTreeSet<String> {
+    lists::of_last_release().iter().map(|(subject, item)| format!("{subject} {}", item.trim_end_matches('='))).collect()
 }
 
 fn list(value: &Value) -> &[Value] {

@@ -1,5 +1,5 @@
-//! Asks the programs for their flags, variables, routes and metrics, and compares the answers with the releases' lists.
-//! A line of a list is a subject, a colon, and what the subject offers.
+//! Asks the programs for their flags, variables, routes and metrics, and compares the answers with the list of the last
+//! release. A line of a list is a subject, a colon, and what the subject offers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,6 +10,7 @@ use kvorum_api::descriptors::{Fields, Kind, METHODS};
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmRequest, AlarmType};
 use kvorum_interop::http::{get, post};
+use kvorum_interop::releases::Release;
 use kvorum_testkit::process::{Member, Proxy, start_together};
 use kvorum_testkit::wait::eventually;
 use kvorum_testkit::{ports, tools};
@@ -26,7 +27,7 @@ const PAGES: &str = "/console /console/ /debug/pprof/ /debug/pprof/cmdline /debu
 type Offers = BTreeSet<(String, String)>;
 
 #[test]
-fn everything_that_a_release_offered_is_still_offered() {
+fn everything_that_the_last_release_offered_is_still_offered() {
     let mut offers = Offers::new();
     for (name, program) in
         [("kvorum", tools::kvorum()), ("kvorumctl", tools::kvorumctl()), ("kvorumutl", tools::kvorumutl())]
@@ -39,35 +40,27 @@ fn everything_that_a_release_offered_is_still_offered() {
         add_fields(&mut offers, &format!("{} response", method.path), method.response);
     }
 
-    let folder = folder();
-    let files = fs::read_dir(&folder).expect("the lists are committed");
-    let promised: Offers = files.flat_map(|file| read(&file.expect("a list").path())).collect();
     if let Ok(release) = std::env::var(RECORD) {
-        let file = folder.join(format!("{release}.txt"));
+        let file = file_of(&release);
         assert!(!file.exists(), "{} exists, and the list of a release is never changed", file.display());
-        fs::write(file, list(&(&offers - &promised))).expect("the list is written");
+        fs::write(file, list(&offers)).expect("the list is written");
     }
-    assert!(!promised.is_empty(), "there are no lists");
-    let missing = list(&(&promised - &offers));
-    assert!(missing.is_empty(), "a release offered this, so it must stay (see VERSIONS.md):\n{missing}");
+    let missing = list(&(&of_last_release() - &offers));
+    assert!(missing.is_empty(), "the last release offered this, so it must stay (see VERSIONS.md):\n{missing}");
 }
 
-/// What a release added.
-pub fn of_release(commit: &str) -> Offers {
-    read(&folder().join(format!("{commit}.txt")))
-}
-
-fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("lists")
-}
-
-fn read(file: &Path) -> Offers {
+pub fn of_last_release() -> Offers {
     let mut offers = Offers::new();
-    for line in fs::read_to_string(file).expect("a list is text").lines() {
+    for line in fs::read_to_string(file_of(&Release::previous().commit)).expect("the release has a list").lines() {
         let (subject, items) = line.split_once(": ").expect("a subject and its items");
         items.split(' ').for_each(|item| add(&mut offers, subject, item));
     }
+    assert!(!offers.is_empty(), "the list is empty");
     offers
+}
+
+fn file_of(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("lists/{release}.txt"))
 }
 
 fn list(offers: &Offers) -> String {

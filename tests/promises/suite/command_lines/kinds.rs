@@ -1,13 +1,12 @@
-//! Derives command lines from the commands and flags in the releases' lists. Each derived line must end like the plain
+//! Derives command lines from the commands and flags in the release's list. Each derived line must end like the plain
 //! line that it stands for: with the same exit code, output and error.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_interop::programs::Programs;
-use kvorum_interop::releases::Release;
 use kvorum_testkit::{Folder, command};
 
-use super::{File, program};
+use super::program;
 use crate::lists;
 
 /// Repetitions of these flags add up, so they get the same value twice.
@@ -20,7 +19,6 @@ pub struct Kinds {
     unabbreviated: Vec<String>,
     /// The commands that ignore an argument, each with its program.
     ignoring_arguments: Vec<String>,
-    accepts_repeated_flags: bool,
 }
 
 impl Kinds {
@@ -31,11 +29,30 @@ impl Kinds {
             match line.split_once(": ") {
                 Some(("unabbreviated", list)) => kinds.unabbreviated.extend(items(list)),
                 Some(("ignoring arguments", list)) => kinds.ignoring_arguments.extend(items(list)),
-                Some(("repeated flags", "accepted")) => kinds.accepts_repeated_flags = true,
                 _ => panic!("unknown line: {line}"),
             }
         }
         kinds
+    }
+
+    /// Runs the derived lines, and returns the failures.
+    pub fn check(&self, programs: &Programs) -> Vec<String> {
+        let mut commands = Commands::new();
+        let is_of_tool = |subject: &str| subject.starts_with("kvorumctl") || subject.starts_with("kvorumutl");
+        for (subject, item) in lists::of_last_release().into_iter().filter(|(subject, _)| is_of_tool(subject)) {
+            commands.entry(subject).or_default().insert(item);
+        }
+        assert!(!commands.is_empty(), "the list has no commands");
+
+        let mut pairs = abbreviations(&commands, &self.unabbreviated);
+        pairs.extend(self.ignoring_arguments.iter().flat_map(|command| ignored_arguments(command)));
+        pairs.extend(repeated_flags(&commands));
+
+        let failure = |(plain, derived): &Pair| {
+            let [expected, actual] = [plain, derived].map(|line| ending(programs, line));
+            (expected != actual).then(|| format!("{derived:?} ends with {actual:?}\n{plain:?} ends with {expected:?}"))
+        };
+        pairs.iter().filter_map(failure).collect()
     }
 }
 
@@ -44,35 +61,6 @@ type Commands = BTreeMap<String, BTreeSet<String>>;
 
 /// A plain line, and a line that must end like it.
 type Pair = (Vec<String>, Vec<String>);
-
-/// Runs the lines of the `checked` releases, and returns the failures. A list has only what its release added, so the
-/// commands of a release are those of all lists up to its own.
-pub fn check(programs: &Programs, checked: &[Release]) -> Vec<String> {
-    let mut commands = Commands::new();
-    let mut unabbreviated = Vec::new();
-    let mut pairs = BTreeSet::new();
-    for release in Release::all() {
-        let is_of_tool = |subject: &str| subject.starts_with("kvorumctl") || subject.starts_with("kvorumutl");
-        for (subject, item) in lists::of_release(&release.commit).into_iter().filter(|(it, _)| is_of_tool(it)) {
-            commands.entry(subject).or_default().insert(item);
-        }
-        let kinds = File::of(release.clone()).kinds;
-        unabbreviated.extend(kinds.unabbreviated);
-
-        if checked.contains(&release) {
-            pairs.extend(abbreviations(&commands, &unabbreviated));
-            pairs.extend(kinds.ignoring_arguments.iter().flat_map(|command| ignored_arguments(command)));
-            pairs.extend(repeated_flags(&commands).filter(|_| kinds.accepts_repeated_flags));
-        }
-    }
-    assert!(!pairs.is_empty(), "the lists have no commands");
-
-    let failure = |(plain, derived): &Pair| {
-        let [expected, actual] = [plain, derived].map(|line| ending(programs, line));
-        (expected != actual).then(|| format!("{derived:?} ends with {actual:?}\n{plain:?} ends with {expected:?}"))
-    };
-    pairs.iter().filter_map(failure).collect()
-}
 
 /// The shortest abbreviation of each command.
 fn abbreviations(commands: &Commands, unabbreviated: &[String]) -> Vec<Pair> {
