@@ -60,7 +60,8 @@ impl Release {
         Release::all().pop().expect("the data of the releases are committed")
     }
 
-    /// The last release that writes data format 1.
+    /// The last release that writes data format 1. It is built only to write the databases of a whole cluster, whose
+    /// members have the ports of one test, and never runs beside this workspace.
     pub fn last_without_checksums() -> Release {
         Release::of_commit("6107341b")
     }

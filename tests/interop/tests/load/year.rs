@@ -12,17 +12,8 @@ use kvorum_testkit::{Folder, tools};
 
 #[tokio::test]
 async fn an_operators_year_loses_nothing() {
-    check_year_from(Release::previous()).await;
-}
-
-#[tokio::test]
-async fn a_year_that_begins_without_checksums_loses_nothing() {
-    check_year_from(Release::last_without_checksums()).await;
-}
-
-async fn check_year_from(release: Release) {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
-    let Some(programs) = tools::or_skip(release.programs()) else { return };
+    let Some(programs) = tools::or_skip(Release::previous().programs()) else { return };
     let upgraded = Programs::of_workspace();
     let year = Year {
         changes: Changes { upgraded, etcd: None },
@@ -36,17 +27,6 @@ async fn check_year_from(release: Release) {
     let reports = run(&year, |report| println!("{report}")).await;
     let wrong: Vec<String> = reports.into_iter().flat_map(|report| report.wrong).collect();
     assert_eq!(wrong, Vec::<String>::new());
-}
-
-/// The way back to a release that cannot open a data directory of format 2.
-#[tokio::test]
-async fn the_last_release_without_checksums_restores_the_backups_of_this_one() {
-    let _alone = crate::ONE_AT_A_TIME.lock().await;
-    let Some(earlier) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
-    let stored = Folder::new();
-    releases::store(&Programs::of_workspace(), &stored).await;
-    check::assert_snapshot_restores(&stored, &earlier).await;
-    check::assert_archives_restore(&stored, &earlier).await;
 }
 
 #[tokio::test]

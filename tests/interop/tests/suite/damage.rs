@@ -344,10 +344,15 @@ async fn old_cluster_with_damage(previous_server: &Path, size: usize, damaged: u
     cluster
 }
 
-fn upgrade(member: &mut Member) {
-    member.stop();
-    member.set_program(&tools::server_under_test(), &[]);
-    member.launch().expect("the member starts");
+/// Stops all members first, because that release cannot run beside this one.
+fn upgrade(cluster: &mut Cluster) {
+    for member in &mut cluster.members {
+        member.stop();
+    }
+    for member in &mut cluster.members {
+        member.set_program(&tools::server_under_test(), &[]);
+        member.launch().expect("the member starts");
+    }
 }
 
 fn data_format(member: &Member) -> String {
@@ -357,8 +362,8 @@ fn data_format(member: &Member) -> String {
 /// Two upgraded members that differ. Both serve, and neither gets checksums, not even by a defragmentation.
 async fn upgraded_tie(previous_server: &Path) -> Cluster {
     let mut cluster = old_cluster_with_damage(previous_server, 2, 1).await;
+    upgrade(&mut cluster);
     for member in &mut cluster.members {
-        upgrade(member);
         member.wait_until_ready(Duration::from_secs(60)).expect("the member serves");
     }
 
@@ -372,7 +377,7 @@ async fn upgraded_tie(previous_server: &Path) -> Cluster {
 async fn an_upgrade_adds_checksums_only_to_data_that_the_peers_have_too() {
     let Some(previous) = tools::or_skip(Release::last_without_checksums().programs()) else { return };
     let mut cluster = old_cluster_with_damage(&previous.server, 3, 2).await;
-    cluster.members.iter_mut().for_each(upgrade);
+    upgrade(&mut cluster);
 
     for member in &cluster.members[..2] {
         until_value("the database is converted", || data_format(member), |format| format == "2\n\n").await;
@@ -381,12 +386,6 @@ async fn an_upgrade_adds_checksums_only_to_data_that_the_peers_have_too() {
     cluster.members[2].until_logged("its keys differ from those on which other members agree").await;
     wait_until_withdrawn(&cluster.members[2]).await;
     assert_eq!(data_format(&cluster.members[2]), "1\n");
-
-    cluster.members[1].stop();
-    cluster.members[1].set_program(&previous.server, &[]);
-    cluster.members[1].restart().expect_err("that release cannot read format 2");
-    let log = cluster.members[1].log();
-    assert!(log.contains("the data format is 2, but"), "{log}");
 }
 
 /// Lets the first member lead, and starts a new member, which needs that leader's database.

@@ -118,11 +118,11 @@ async fn a_migration_names_the_role_at_risk_and_refuses_its_grant() {
 }
 
 #[tokio::test]
-async fn the_refusal_holds_beside_earlier_releases_until_all_are_recent() {
-    let Some(fourth) = tools::or_skip(Release::of_commit("6107341b").programs()) else { return };
-    let Some(recent) = tools::or_skip(Release::of_commit("9dac23fd").programs()) else { return };
-    let (fourth, recent) = (Program::new("fourth", &fourth.server), Program::new("recent", &recent.server));
-    let mut cluster = Cluster::bootstrap(&[&kvorum(), &fourth, &recent], &[]).await;
+async fn the_refusal_holds_beside_etcd_until_all_members_run_kvorum() {
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let Some(previous) = tools::or_skip(Release::previous().programs()) else { return };
+    let (etcd, previous) = (Program::new("etcd", &etcd), Program::new("previous", &previous.server));
+    let mut cluster = Cluster::bootstrap(&[&kvorum(), &etcd, &previous], &[]).await;
     add_roles(&cluster.members[1]);
     check_refusal(&cluster.members[0], &cluster.members[1]);
 
