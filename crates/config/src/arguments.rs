@@ -70,7 +70,7 @@ pub(super) struct Values {
     /// Flags that were given by a name from an older etcd.
     pub old_names: Vec<OldName>,
     /// Environment variables and settings of a file that have a name from an older etcd, with their values.
-    /// [`tentative`](old_names::tentative) applies them later.
+    /// [`tentative`](super::tentative) applies them later.
     pub tentative_old_names: Vec<(OldName, String)>,
     /// The settings of the command line, in their order.
     pub arguments: Vec<Setting>,

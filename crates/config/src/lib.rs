@@ -13,7 +13,7 @@
 //! the name of an older etcd, it also checks that the machine permits the setting. If a path looks like a mistake, it
 //! checks whether the path exists.
 //!
-//! `variable_names` has the closed list of flags with an `ETCD_*` variable. `memory` derives budgets from the
+//! `variable_names` has the list of etcd's flags, which have `ETCD_*` variables. `memory` derives budgets from the
 //! machine and the cgroup, and `machine` checks what the process is permitted to do.
 //!
 //! `bitnami` translates the settings of Bitnami's image and looks for its files, only inside our image.
@@ -44,6 +44,7 @@ mod parsing;
 mod review;
 mod setting;
 mod spelling;
+mod tentative;
 mod tls;
 mod types;
 mod validation;

@@ -1,8 +1,6 @@
 //! Flags of etcd 3.4 to 3.6 that have another name in 3.7, or no longer exist. They are accepted with a warning, on the
 //! command line, as variables and in files, so that a member starts with what was written for an older etcd.
 
-pub(super) mod tentative;
-
 use super::flags::{self, Flag, Kind};
 use super::value_error::ValueError;
 

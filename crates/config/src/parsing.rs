@@ -20,8 +20,8 @@ use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
     DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, DEFAULT_QUOTA_BYTES, DEFAULT_SNAPSHOT_COUNT, DiscoveryConfig, Failure,
     Misconfiguration, Mistake, Notice, ProposalLimits, Rejection, TracesConfig, WATCH_PROGRESS_INTERVAL_MIN, archive,
-    beside_file, bitnami, certs_dir, default_host, error, file, limits, logging, nonzero_or, notices, old_names,
-    review, tls,
+    beside_file, bitnami, certs_dir, default_host, error, file, limits, logging, nonzero_or, notices, review,
+    tentative, tls,
 };
 
 /// The largest size of a configuration file. A larger file was named by mistake, and may be a snapshot.
@@ -141,7 +141,7 @@ fn read_content(
 
 fn finish(mut values: Values, extras: &file::FileOnlySettings, mut notices: Vec<Notice>) -> Result<Command, Rejection> {
     notices.extend(notices::deprecations(&values));
-    notices.extend(old_names::tentative::apply(&mut values, extras));
+    notices.extend(tentative::apply(&mut values, extras));
     let mut log = LogConfig::default();
     let prepared = logging::config(&values).and_then(|configured| {
         log = configured;

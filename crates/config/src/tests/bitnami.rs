@@ -10,11 +10,7 @@ const OPEN: &str = "ALLOW_NONE_AUTHENTICATION=yes";
 fn in_image(root: &Path, line: &str, variables: &str) -> Result<Config, String> {
     let mut environment: Vec<_> = variables.split(' ').filter_map(|variable| variable.split_once('=')).collect();
     environment.push(("_KVORUM_IMAGE_ROOT", root.to_str().expect("the path is text")));
-    let start_check = |config: &Config| match &config.auth.root_password_file {
-        Some(file) if file.ends_with("missing") => Err("the server cannot read it".to_owned()),
-        _ => Ok(()),
-    };
-    match parse_with_mistake(&words(line), &pairs(&environment), start_check) {
+    match parse(&words(line), &pairs(&environment)) {
         Ok(Command::Serve { config, notices }) => {
             assert!(!format!("{config:?} {notices:?}").contains("planted"), "{config:?} {notices:?}");
             Ok(*config)

@@ -49,8 +49,8 @@ audit log, unless that
   flag is set too. A script may still keep a release package in `ETCD_ARCHIVE`, and its own certificates in \
 `ETCD_CERTS_DIR` beside etcd's TLS flags.
 
-An empty value of one of etcd's flags asks for nothing, as in etcd's sample file. A path or password in another variable \
-that etcd lacks, such as
+An empty value of one of etcd's flags asks for nothing, as in etcd's sample file. A path or password in another \
+variable that etcd lacks, such as
 `ETCD_CA_FILE` or `ETCD_ROOT_PASSWORD`, may belong to a script, and stops no start.
 
 If any other setting that guards access or data is not in effect, the member starts and says so. Its log and \
