@@ -15,6 +15,7 @@ use crate::limits::{
 pub struct ConnectionShares {
     /// The limit for clients, before [`clients_beside`] subtracts the descriptors of the connection threads.
     pub clients: usize,
+    /// The limit for all peer ports together.
     pub peers: usize,
 }
 

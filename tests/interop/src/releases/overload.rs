@@ -137,8 +137,8 @@ fn add_simulation(sources: &Path) -> io::Result<()> {
     assert!(text.contains(RANDOM_NUMBER), "{} gets its random numbers in another way", backoff.display());
     fs::write(&backoff, text.replace(RANDOM_NUMBER, COUNTED_NUMBER))?;
 
-    // The client of 0.2.0 draws a number for each session. Later clients must draw one too, or all their further jitter
-    // differs, and the comparison measures chance.
+    // In the stored figures, each session has drawn a random number. Without that, all further jitter differs, and the
+    // comparison measures chance.
     let key_names = sources.join("client/src/recipes/key_names.rs");
     let Ok(text) = fs::read_to_string(&key_names) else { return Ok(()) };
     assert!(text.contains(SESSION_NUMBER), "{} numbers sessions in another way", key_names.display());
