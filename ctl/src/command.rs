@@ -78,12 +78,9 @@ pub struct Program {
     /// Commands that etcd's tool lacks. They have no abbreviations, so that those of etcd's commands keep their
     /// meaning.
     pub own_commands: &'static [&'static str],
-    /// Commands that a release added beside an older one with the same beginning. An abbreviation that fits both means
-    /// the older one.
+    /// Commands that etcd's tool lacks, but that may be abbreviated. An abbreviation that also fits another command
+    /// means that one.
     pub later_commands: &'static [&'static str],
-    /// Commands that etcd's tool lacks, and in which a release has ignored arguments. They warn of an argument, which
-    /// the other commands that etcd's tool lacks refuse.
-    pub lenient_commands: &'static [&'static str],
     /// Flags that etcd's tool lacks in a command that it has, and that take one value.
     pub own_flags: &'static [&'static str],
     /// Adds to the failure of a command what only the global flags tell.

@@ -126,7 +126,6 @@ pub static PROGRAM: Program = Program {
         "wait-ready",
     ],
     later_commands: &["status"],
-    lenient_commands: &["why", "top"],
     own_flags: &[],
     explain: session::explain_login,
 };

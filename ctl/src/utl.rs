@@ -155,8 +155,7 @@ pub static PROGRAM: Program = Program {
     common_flags: &[],
     footer: "",
     own_commands: &["archive", "certs", "discard", "recover"],
-    later_commands: &["verify", "revoke"],
-    lenient_commands: &["export"],
+    later_commands: &["verify", "revoke", "export"],
     own_flags: &["archive", "at", "timeline", "to-snapshot"],
     explain: |_, failure| failure,
 };

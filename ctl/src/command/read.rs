@@ -36,13 +36,12 @@ pub fn execute(program: &'static Program, arguments: &[Word]) -> Result<String, 
     outcome.map_err(|failure| (program.explain)(&parsed, failure))
 }
 
-/// Names the arguments that a command ignores, unless etcd's tool ignores them too.
+/// Refuses a further argument, and warns of a repeated flag, unless etcd's tool ignores them too.
 fn check_unused(program: &'static Program, path: &[&'static Command], parsed: &Parsed) -> Result<(), Failure> {
     let is_among = |names: &[&str]| path.iter().any(|command| names.contains(&command.name));
-    let is_lenient = is_among(program.lenient_commands);
     // `snapshot status` is a later command, but `endpoint status` is etcd's.
     let is_later = path.get(1).is_some_and(|command| program.later_commands.contains(&command.name));
-    let is_own_command = is_lenient || is_among(program.own_commands) || is_later;
+    let is_own_command = is_among(program.own_commands) || is_later;
 
     let command = path.last().expect("the path begins with the root");
     if let Some(word) =
@@ -52,12 +51,8 @@ fn check_unused(program: &'static Program, path: &[&'static Command], parsed: &P
         let has_endpoints = path.len() == 2 && program.root.flags.iter().any(|flag| flag.name == "endpoints");
         let hint = if has_endpoints { ". Name the cluster with --endpoints" } else { "" };
         let word = quote(kvorum_client::without_password(word).as_bytes());
-        let reason = format!("{} takes only flags{hint}", command.name);
-        if !is_lenient {
-            let failure = Failure::usage(format!("unexpected argument {word}: {reason}"));
-            return Err(failure.with_detail(usage(program, path).trim()));
-        }
-        eprintln!("Warning: ignored the argument {word}: {reason}");
+        let failure = Failure::usage(format!("unexpected argument {word}: {} takes only flags{hint}", command.name));
+        return Err(failure.with_detail(usage(program, path).trim()));
     }
 
     // A flag with a default is a setting, which a later flag may override. A flag without one says what to work on.

@@ -45,7 +45,6 @@ static PROGRAM: Program = Program {
     footer: "",
     own_commands: &["doubt"],
     later_commands: &[],
-    lenient_commands: &[],
     own_flags: &[],
     explain: |_, failure| failure,
 };
@@ -137,11 +136,14 @@ fn every_command_and_flag_is_described_in_one_line() {
     }
 }
 
-/// No release has accepted these lines. None of them gets as far as a file or a socket.
+/// None of these lines gets as far as a file or a socket.
 #[test]
 fn commands_that_etcd_lacks_refuse_a_further_argument() {
     for (line, reason) in [
         ("kvorumctl console 8080", "unexpected argument"),
+        ("kvorumctl why m1", "Name the cluster with --endpoints"),
+        ("kvorumctl top --once true", "unexpected argument \"true\""),
+        ("kvorumutl export --data-dir a --to b c", "unexpected argument \"c\""),
         ("kvorumctl member replace m1 m2", "takes one member"),
         ("kvorumutl verify --data-dir a b", "unexpected argument \"b\""),
         ("kvorumutl archive prune --before -7d 2", "unexpected argument \"2\""),
