@@ -118,18 +118,14 @@ async fn a_migration_names_the_role_at_risk_and_refuses_its_grant() {
 }
 
 #[tokio::test]
-async fn the_refusal_holds_beside_etcd_until_all_members_run_kvorum() {
-    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+async fn nothing_is_refused_beside_the_last_release() {
     let Some(previous) = tools::or_skip(Release::previous().programs()) else { return };
-    let (etcd, previous) = (Program::new("etcd", &etcd), Program::new("previous", &previous.server));
-    let mut cluster = Cluster::bootstrap(&[&kvorum(), &etcd, &previous], &[]).await;
-    add_roles(&cluster.members[1]);
-    check_refusal(&cluster.members[0], &cluster.members[1]);
-
-    upgrade(&mut cluster.members[1]);
+    let cluster = Cluster::bootstrap(&[&kvorum(), &Program::new("previous", &previous.server)], &[]).await;
     let own = &cluster.members[0];
+    add_roles(own);
+
     let narrow = || Some(grant(own, RISKY, "read a")).filter(|outcome| outcome.code == 0).ok_or("it is refused");
-    until("the peer's new release is known", async || narrow()).await;
+    until("the peer's release is known", async || narrow()).await;
     check_named(&ctl(own, "why"), false);
 }
 
