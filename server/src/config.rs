@@ -2,7 +2,7 @@
 //! file. Every check is that of the program `kvorum`; nothing is decided here.
 
 use std::fmt;
-use std::ops::{Deref, DerefMut};
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::tls::TlsOptions;
 use crate::urls::Url;
 
 #[doc(hidden)]
-pub use kvorum_config::*;
+pub use kvorum_config::TracesConfig;
 #[doc(inline)]
 pub use kvorum_config::{
     AutoCompaction, BufferLimits as HeldLimits, ClusterState, ConnectionLimits, Failure, FeatureGates, Notice,
@@ -34,16 +34,16 @@ macro_rules! settings {
         #[allow(missing_docs, reason = "the help of the flags explains them")]
         pub struct Config {
             $($(pub $field: $type,)*)*
-            /// Public for `Config { name, ..other }`.
+            /// The settings that have no field. Public for `Config { name, ..other }`.
             #[doc(hidden)]
-            pub rest: Box<Rest>,
+            pub rest: Box<Grouped>,
         }
 
         impl From<Grouped> for Config {
             fn from(all: Grouped) -> Config {
                 Config {
                     $($($field: Clone::clone(&group!(all $group).$field),)*)*
-                    rest: Box::new(Rest { current: all.clone(), initial: all }),
+                    rest: Box::new(all),
                 }
             }
         }
@@ -51,10 +51,8 @@ macro_rules! settings {
         impl Config {
             /// All settings, with the fields that the program has changed.
             pub(crate) fn grouped(&self) -> Grouped {
-                let mut all = self.rest.current.clone();
-                $($(if self.$field != group!((self.rest.initial) $group).$field {
-                    group!(all $group).$field.clone_from(&self.$field);
-                })*)*
+                let mut all = Grouped::clone(&self.rest);
+                $($(group!(all $group).$field.clone_from(&self.$field);)*)*
                 all
             }
         }
@@ -103,28 +101,13 @@ settings! {
     }
 }
 
-/// The settings that a [`Config`] was made from. `config.files` and the other groups dereference to `current`; a field
-/// of [`Config`] replaces its counterpart there if it differs from `initial`.
-#[doc(hidden)]
-#[derive(Clone, Debug)]
-pub struct Rest {
-    initial: Grouped,
-    current: Grouped,
-}
-
+/// Gives tests the server's own form of the settings that this `Config` was made from.
 #[doc(hidden)]
 impl Deref for Config {
     type Target = Grouped;
 
     fn deref(&self) -> &Grouped {
-        &self.rest.current
-    }
-}
-
-#[doc(hidden)]
-impl DerefMut for Config {
-    fn deref_mut(&mut self) -> &mut Grouped {
-        &mut self.rest.current
+        &self.rest
     }
 }
 
@@ -199,13 +182,6 @@ impl Config {
     pub fn log_fields(&self) -> Vec<(&'static str, Value)> {
         self.grouped().log_fields()
     }
-
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with(mut self, change: impl FnOnce(&mut Config)) -> Config {
-        change(&mut self);
-        self
-    }
 }
 
 /// The result of [`Config::bootstrap`].
@@ -260,17 +236,7 @@ impl Command {
 
 /// Parses a command line (without the program name) and the environment.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Command, Failure> {
-    parse_for_start(arguments, environment).map(Command::new).map_err(|rejection| rejection.failure)
-}
-
-/// Parses the settings of a start, with the checks that only the server can make.
-#[doc(hidden)]
-#[allow(clippy::result_large_err, reason = "a process parses its settings once")]
-pub fn parse_for_start(
-    arguments: &[String],
-    environment: &[(String, String)],
-) -> Result<kvorum_config::Command, Rejection> {
-    parse_with_mistake(arguments, environment, crate::trial_start::check)
+    kvorum_config::parse(arguments, environment).map(Command::new)
 }
 
 /// Parses the content of a configuration file; `path` is only used in messages.

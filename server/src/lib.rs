@@ -46,14 +46,12 @@
 #[allow(missing_docs, reason = "fuzz targets use some of it")]
 mod archive_settings;
 pub mod config;
-#[doc(hidden)]
-pub mod descriptor_shares;
+mod descriptor_shares;
 pub mod embed;
 #[doc(hidden)]
 pub mod fuzz_entry;
 mod limits;
 pub mod start;
-mod trial_start;
 
 #[doc(inline)]
 pub use kvorum_api::{ETCD_VERSION, STORAGE_VERSION};
