@@ -32,18 +32,15 @@ pub const HASH_KV: &str = "/members/hashkv";
 pub const LEASES: &str = "/leases";
 pub const LEASES_INTERNAL: &str = "/leases/internal";
 /// The path that renews many leases with one request. The response does not wait for undecided leases, whose outcome
-/// depends on a log entry that is not applied yet. etcd and the first three releases of Kvorum answer 404.
+/// depends on a log entry that is not applied yet. etcd answers 404.
 pub const RENEWALS: &str = "/kvorum/renewals";
-/// The path at which members of Kvorum's third release renew many leases with one request. They take any answer as
-/// final, so the response waits until no outcome depends on a log entry that is not applied yet.
-pub const MANY_LEASES: &str = "/kvorum/leases";
-/// The path of a member's [`Standing`], in JSON. etcd and the releases before 0.2 answer 404.
+/// The path of a member's [`Standing`], in JSON. etcd answers 404.
 pub const STANDING: &str = "/kvorum/standing";
 /// The path prefix of diagnostics requests; a method of the gRPC service Diagnostics follows it. etcd answers 404.
 pub const DIAGNOSTICS_PREFIX: &str = "/kvorum/diagnostics/";
 
-/// The body of requests to [`RENEWALS`] and [`MANY_LEASES`], and of their responses. A request holds lease ids, and its
-/// response holds their outcomes in the same order, as [`RenewalOutcome::to_wire`] writes them.
+/// The body of requests to [`RENEWALS`], and of their responses. A request holds lease ids, and its response holds
+/// their outcomes in the same order, as [`RenewalOutcome::to_wire`] writes them.
 #[derive(prost::Message)]
 pub struct LeaseNumbers {
     #[prost(sfixed64, repeated, tag = "1")]
@@ -85,7 +82,7 @@ pub(crate) async fn respond(shared: &Arc<SharedTransport>, request: &mut Request
     match path {
         MEMBERS_PATH => members_page(shared, request.method()),
         HASH_KV => hash_kv_page(shared, request).await,
-        LEASES | RENEWALS | MANY_LEASES | LEASES_INTERNAL => lease_page(shared, request, path).await,
+        LEASES | RENEWALS | LEASES_INTERNAL => lease_page(shared, request, path).await,
         DOWNGRADE_ENABLED_PATH => downgrade_page(shared, request.method()).await,
         VERSION_PATH | STANDING if request.method() != Method::GET => wrong_method(Some("GET")),
         STANDING => standing_reply(&shared.answers.standing()),
@@ -250,10 +247,10 @@ async fn lease_page(shared: &SharedTransport, request: &mut Request<Incoming>, p
             }
             _ => Err(LeaseRefusal::NotFound),
         })
-    } else if path == RENEWALS || path == MANY_LEASES {
+    } else if path == RENEWALS {
         let Ok(LeaseNumbers { numbers }) = LeaseNumbers::decode(body) else { return unreadable() };
-        let sender = if path == RENEWALS { WhileUndecided::Continues } else { WhileUndecided::Blocks };
-        let outcomes = shared.answers.renew_leases(numbers.into_iter().map(LeaseId).collect(), sender).await;
+        let ids = numbers.into_iter().map(LeaseId).collect();
+        let outcomes = shared.answers.renew_leases(ids, WhileUndecided::Continues).await;
         outcomes.map(|outcomes| {
             LeaseNumbers { numbers: outcomes.into_iter().map(RenewalOutcome::to_wire).collect() }.encode_to_vec()
         })

@@ -169,7 +169,7 @@ pub trait PeerAnswers: Send + Sync + 'static {
     /// The server and cluster versions (`/version`).
     fn versions(&self) -> Versions;
 
-    /// Renews leases as the leader (`/leases`, `/kvorum/leases`, `/kvorum/renewals`), and returns one outcome for each.
+    /// Renews leases as the leader (`/leases`, `/kvorum/renewals`), and returns one outcome for each.
     /// If `sender` is `Blocks`, the answer waits until no outcome depends on a log entry that is not applied yet.
     fn renew_leases(
         &self,

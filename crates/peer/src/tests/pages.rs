@@ -87,10 +87,10 @@ async fn lease_requests_try_one_url_after_another() {
 }
 
 #[test]
-fn lists_of_renewals_in_the_form_of_the_third_release_are_answered() {
+fn lists_of_renewals_keep_their_form_on_the_wire() {
     let node = Node::start(1);
     let list = |first: i64, second: i64| [&[10, 16][..], &first.to_le_bytes(), &second.to_le_bytes()].concat();
-    let renewed = ask(node.address, "POST", "/kvorum/leases", &[], &list(7, 1));
+    let renewed = ask(node.address, "POST", "/kvorum/renewals", &[], &list(7, 1));
     assert_eq!((renewed.status, renewed.body.as_ref()), (200, &list(60, 0)[..]));
 }
 
