@@ -31,7 +31,8 @@ pub const EXTENSIONS: HeaderName = HeaderName::from_static("x-kvorum-extensions"
 pub const WRITE_BYTES: HeaderName = HeaderName::from_static("x-kvorum-write-bytes");
 
 /// A header of the responses that open a stream or answer a probe: the size of index that the responding member can
-/// hold. Probes carry it because a member's memory can change while its streams stay open.
+/// hold. Probes carry it because a member's memory can change while its streams stay open. Its presence also
+/// tells the [release](crate::PeerRelease).
 pub const INDEX_BYTES: HeaderName = HeaderName::from_static("x-kvorum-index-bytes");
 
 /// A header of the response to `/members`: the name of the responding member's history, an id that changes with a
@@ -76,7 +77,7 @@ const STREAMS_SINCE: Version = Version::of(2, 1);
 /// Whether a peer supports Kvorum's extensions of etcd's peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// The peer speaks only etcd's protocol: it runs etcd, or one of the first three releases of Kvorum.
+    /// The peer speaks only etcd's protocol.
     Etcd,
     /// The peer's messages have the field `history`, which helps to detect lost data and data from before a restore.
     /// The peer accepts snapshots as compressed records. If its store is large, it expects hashes for only some

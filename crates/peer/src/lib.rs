@@ -396,7 +396,7 @@ impl PeerTransport {
         if dialect == Some(Dialect::Kvorum) { DatabaseFormat::Records } else { DatabaseFormat::Bolt }
     }
 
-    /// Whether any peer last identified itself as etcd, or as an old release of Kvorum without protocol extensions.
+    /// Whether any peer last identified itself as etcd.
     /// Such a peer expects a hash of every compaction.
     pub fn has_etcd_peer(&self) -> bool {
         self.shared.members.read().peers.values().any(|peer| peer.status.dialect() == Some(Dialect::Etcd))

@@ -291,7 +291,7 @@ pub async fn hash_kv(
 }
 
 /// Requests diagnostics from another member. `method` and the messages are those of the gRPC service Diagnostics.
-/// Returns `None` if the member lacks the method, because it runs etcd or an older version.
+/// Returns `None` if the member lacks the method, because it runs etcd.
 ///
 /// # Errors
 /// If the member did not answer, or did not answer with a message of type `A`. The error's text omits the URL.

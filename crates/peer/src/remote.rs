@@ -397,7 +397,7 @@ impl Remote {
             StatusCode::OK => {
                 let dialect = Dialect::of(&head.headers);
                 self.status.record_dialect(dialect);
-                self.status.record_release(PeerRelease::of(&head.headers));
+                self.status.record_release(PeerRelease::of(&head.headers), dialect);
                 let write_bytes = identity::text(&head.headers, &identity::WRITE_BYTES);
                 self.status.record_write_bytes_max(write_bytes.and_then(|bytes| bytes.parse().ok()));
                 self.status.record_index_bytes_max(&head.headers);

@@ -89,8 +89,15 @@ impl PeerStatus {
         *self.release.lock()
     }
 
-    pub fn record_release(&self, release: PeerRelease) {
-        *self.release.lock() = release;
+    /// Warns once if the peer runs a release of Kvorum that this one does not support.
+    pub fn record_release(&self, release: PeerRelease, dialect: Dialect) {
+        let before = std::mem::replace(&mut *self.release.lock(), release);
+        if release != before && (release, dialect) == (PeerRelease::Older, Dialect::Kvorum) {
+            tracing::warn!(
+                member = self.describe(),
+                "another member runs a release of Kvorum before 0.4.0; upgrade all members to 0.4.0 first"
+            );
+        }
     }
 
     pub fn write_bytes_max(&self) -> Option<usize> {
