@@ -67,11 +67,11 @@ pub fn failure(error: &Error) -> Failure {
     if error.kind() != ErrorKind::Unimplemented {
         return session::failure(EXIT_ERROR, error);
     }
-    let message = "this member runs etcd, or an older version of Kvorum, and cannot diagnose itself";
+    let message = "this member runs etcd, and cannot diagnose itself";
     Failure::new(EXIT_BAD_FEATURE, message).with_detail(
-        "ask a member that runs Kvorum, directly if this is a proxy of etcd or of an older version. With etcd, use \
-         `endpoint status --cluster -w table`, `endpoint health --cluster`, and the lines \"apply request took too \
-         long\" in the members' logs",
+        "ask a member that runs Kvorum, directly if this is a proxy of etcd. With etcd, use `endpoint status \
+         --cluster -w table`, `endpoint health --cluster`, and the lines \"apply request took too long\" in the \
+         members' logs",
     )
 }
 

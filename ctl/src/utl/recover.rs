@@ -138,7 +138,7 @@ fn await_reply(files: &MemberFiles, request: &RecoverRequest) -> Result<Census, 
             return Err(to_failure("the member has stopped, or could not reply").with_detail("Its log says why."));
         }
         if request.order.is_none() && began.elapsed() > CENSUS_TIME_MAX {
-            let detail = "It may still be reading its data, or run a release before 0.3. Nothing was changed.";
+            let detail = "It may still be reading its data. Nothing was changed.";
             return Err(to_failure("the member does not reply").with_detail(detail));
         }
         was_at_work = is_at_work;

@@ -354,7 +354,7 @@ pub struct MemberActivity {
     /// Raised alarms of all members, as this member knows them.
     #[prost(message, repeated, tag = "25")]
     pub alarms: ::prost::alloc::vec::Vec<super::etcdserverpb::AlarmMember>,
-    /// There is no answer because the member runs etcd, or an older version of Kvorum.
+    /// There is no answer because the member runs etcd.
     #[prost(bool, tag = "26")]
     pub has_no_diagnostics: bool,
     /// Single keys, as the lists above. Requests for ranges of keys are not counted here.
@@ -597,7 +597,7 @@ pub struct ExamineRequest {
     /// The caller tries the advertised client URLs itself, so the answer does not list them as not checked.
     #[prost(bool, tag = "4")]
     pub tries_client_urls: bool,
-    /// The answer names no key or prefix. A member whose ReportResponse has no settings does not know this field.
+    /// The answer names no key or prefix.
     #[prost(bool, tag = "5")]
     pub hides_keys: bool,
     /// Equal findings of several members are not merged, so each has its `member_id`.
@@ -638,8 +638,7 @@ pub struct ExamineResponse {
     /// Sorted by name.
     #[prost(message, repeated, tag = "7")]
     pub members: ::prost::alloc::vec::Vec<MemberView>,
-    /// So many of the last findings are about problems that have ended, the latest first. Releases before 0.4 mix those
-    /// with the others, and give 0.
+    /// So many of the last findings are about problems that have ended, the latest first.
     #[prost(uint32, tag = "8")]
     pub ended_findings: u32,
 }
@@ -665,7 +664,7 @@ pub struct MemberView {
     pub leader: u64,
     #[prost(uint64, tag = "8")]
     pub term: u64,
-    /// Empty if the member's version does not tell.
+    /// Its connections to the other members.
     #[prost(message, repeated, tag = "9")]
     pub contacts: ::prost::alloc::vec::Vec<Contact>,
 }
@@ -713,7 +712,7 @@ pub struct ReportResponse {
     /// The page /metrics of the member that answers, if the request wants it.
     #[prost(string, tag = "4")]
     pub metrics: ::prost::alloc::string::String,
-    /// Of the members that answer and run 0.3 or later, if the request asks for them.
+    /// Of the members that answer, if the request asks for them.
     #[prost(message, repeated, tag = "5")]
     pub vitals: ::prost::alloc::vec::Vec<MemberVitals>,
 }
@@ -758,7 +757,7 @@ pub struct MemberReport {
     pub slow_requests: ::prost::alloc::vec::Vec<SlowRequest>,
     #[prost(uint64, tag = "4")]
     pub term: u64,
-    /// The member runs a version without this method, so the following fields are empty.
+    /// Unused.
     #[prost(bool, tag = "5")]
     pub is_partial: bool,
     /// The member list, as far as this member has applied it.
@@ -852,13 +851,13 @@ pub struct MemberReport {
     /// Which of its files has lost its path, and how; empty if none has.
     #[prost(string, tag = "50")]
     pub lost_files: ::prost::alloc::string::String,
-    /// Whether `tasks` includes the work for Defragment, Hash, HashKV and Snapshot. Earlier releases do not report it.
+    /// Always true. Without it, kvorumctl 0.4 does not look in `tasks` for Defragment, Hash, HashKV and Snapshot.
     #[prost(bool, tag = "51")]
     pub reports_maintenance: bool,
     /// The damage in its database because of which it refuses clients; empty if it has found none.
     #[prost(string, tag = "52")]
     pub damage: ::prost::alloc::string::String,
-    /// Whether its database has data format 1. Releases before 0.2 do not report it.
+    /// Whether its database has data format 1.
     #[prost(bool, tag = "53")]
     pub lacks_checksums: bool,
     /// What its process has logged about itself in the last hour, latest first.
@@ -873,8 +872,7 @@ pub struct MemberReport {
     /// Members whose connections to this one keep replacing each other, as those of two processes with one id do.
     #[prost(message, repeated, tag = "57")]
     pub duplicates: ::prost::alloc::vec::Vec<DuplicateMember>,
-    /// More flags, in the form of `settings`. Earlier releases would report a flag in `settings` that another member lacks
-    /// as a difference, so these flags have their own list.
+    /// More flags, in the form of `settings`. Release 0.4 looks for each flag in one of the two lists only.
     #[prost(string, repeated, tag = "58")]
     pub further_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The last entry of its log, which may not be committed.
@@ -900,16 +898,16 @@ pub struct MemberReport {
     pub network_bytes: u64,
     #[prost(message, repeated, tag = "67")]
     pub misconfigurations: ::prost::alloc::vec::Vec<Misconfiguration>,
-    /// Empty if all other members are known to run Kvorum 0.2 or later.
+    /// Empty if all other members are known to run Kvorum.
     #[prost(message, repeated, tag = "68")]
     pub roles_at_risk: ::prost::alloc::vec::Vec<RoleAtRisk>,
-    /// Another member is known to run etcd, or Kvorum before 0.2.
+    /// Another member is known to run etcd.
     #[prost(bool, tag = "69")]
     pub has_older_peer: bool,
-    /// The shares in `largest_prefixes` are right within five points. Those of releases before 0.4 may be far off.
+    /// Always true. Without it, release 0.4 ignores `largest_prefixes`.
     #[prost(bool, tag = "70")]
     pub has_reliable_prefixes: bool,
-    /// The `details` of `warnings` have no advice. Releases before 0.4 put whole errors there, with their advice.
+    /// Always true. Without it, release 0.4 ignores the `details` of `warnings`.
     #[prost(bool, tag = "71")]
     pub has_plain_warnings: bool,
     /// Missing if it knows of no repair of its own.
@@ -918,10 +916,10 @@ pub struct MemberReport {
     /// The learners that a repair has added in the place of voters. They start and ask for their promotion by themselves.
     #[prost(uint64, repeated, tag = "73")]
     pub repairing_members: ::prost::alloc::vec::Vec<u64>,
-    /// For each of `contacts`: the time since a connection last ended, or 0 if none has. Empty before release 0.4.
+    /// For each of `contacts`: the time since a connection last ended, or 0 if none has.
     #[prost(uint64, repeated, tag = "74")]
     pub disconnection_ages_milliseconds: ::prost::alloc::vec::Vec<u64>,
-    /// It has --auto-reclaim, and leaves the history out of its reserves. Releases before 0.4 count the history.
+    /// It has --auto-reclaim, and leaves the history out of its reserves.
     #[prost(bool, tag = "75")]
     pub reclaims_history: bool,
     /// Missing if it could not be estimated in time, and before release 0.5.
@@ -956,7 +954,7 @@ pub struct Misconfiguration {
     #[prost(string, tag = "2")]
     pub remedy: ::prost::alloc::string::String,
 }
-/// A role for which a grant can have another effect in etcd, and in Kvorum before 0.2, than in this member.
+/// A role for which a grant can have another effect in etcd than in this member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RoleAtRisk {
     #[prost(string, tag = "1")]
@@ -1059,7 +1057,7 @@ pub struct ContactFailure {
     #[prost(string, tag = "4")]
     pub caller: ::prost::alloc::string::String,
 }
-/// An estimate of the share of all stored revisions that are under a prefix.
+/// An estimate, within five points, of the share of all stored revisions that are under a prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PrefixShare {
     #[prost(bytes = "bytes", tag = "1")]
@@ -1280,7 +1278,7 @@ impl Severity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum FailureKind {
-    /// The sender runs an older version, which has only the text.
+    /// The sender gives only the text.
     Unclassified = 0,
     /// Nothing listens at the port.
     Refused = 1,

@@ -178,7 +178,7 @@ pub async fn answer(core: &Core, method: &str, request: Bytes) -> Option<Vec<u8>
 pub enum NoAnswer {
     #[error(transparent)]
     Unreachable(ConnectionFailure),
-    #[error("it runs etcd, or an older version of Kvorum")]
+    #[error("it runs etcd")]
     NoDiagnostics,
 }
 

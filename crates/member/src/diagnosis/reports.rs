@@ -7,12 +7,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all, select_ok};
+use futures_util::future::{join_all, select_ok};
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb;
 use kvorum_api::kvorumpb::{
-    ActivityRequest, ActivityResponse, Contact, ContactFailure, DuplicateMember, FailureKind, LastError, LockQueue,
-    MemberReport, Position, ReportRequest, ReportResponse, SlowRequestsRequest, SlowRequestsResponse, Stall,
+    ActivityRequest, Contact, ContactFailure, DuplicateMember, FailureKind, LastError, LockQueue, MemberReport,
+    Position, ReportRequest, ReportResponse, SlowRequestsRequest, Stall,
 };
 use kvorum_base::ids::to_hex;
 use kvorum_base::urls::Url;
@@ -20,7 +20,7 @@ use kvorum_peer::Dialer;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::stalls::Stuck;
 use kvorum_store::Member;
-use kvorum_telemetry::diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, SLOW_REQUESTS_MAX, considered_requests};
+use kvorum_telemetry::diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, considered_requests};
 use kvorum_telemetry::limits::{DISCONNECTIONS_AGE_MAX, MISCONFIGURATIONS_MAX};
 use prost::Message as _;
 
@@ -42,13 +42,6 @@ const LOOKUP_TIME_MAX: Duration = Duration::from_millis(100);
 const RESOLVED_MAX: usize = 4;
 
 const POSITION_ATTEMPTS_MAX: usize = 20;
-
-const SLOW_REQUESTS: SlowRequestsRequest = SlowRequestsRequest {
-    limit: SLOW_REQUESTS_MAX,
-    only_this_member: true,
-    age_seconds_max: SLOW_REQUESTS_AGE_SECONDS_MAX,
-    accept_recent: false,
-};
 
 /// The request of the peer method `Relay`, which asks its recipient to fetch the report of `member_id`. The answer is a
 /// [`ReportResponse`].
@@ -78,7 +71,8 @@ pub async fn own(core: &Core) -> MemberReport {
     let (machine_network_bytes, network_bytes) = diagnostics::network_bytes(core);
     let most_connected = core.records.activity.most_connected();
     let last_entry = core.raft().consensus().last_position();
-    let all_recent = SlowRequestsRequest { limit: u32::MAX, ..SLOW_REQUESTS };
+    let all_recent =
+        SlowRequestsRequest { limit: u32::MAX, age_seconds_max: SLOW_REQUESTS_AGE_SECONDS_MAX, ..Default::default() };
     let recent_slow_requests = diagnostics::slow_requests(core, &all_recent);
 
     let mut report = MemberReport {
@@ -105,7 +99,6 @@ pub async fn own(core: &Core) -> MemberReport {
         ],
         outlook: Some(core.records.outlook.report_with_pauses(kvorum_telemetry::unix_now())),
         largest_prefixes,
-        has_reliable_prefixes: true,
         history_size,
         keys: core.reader.statistics().keys,
         compact_revision: core.reader.compact_revision().max(0),
@@ -124,10 +117,8 @@ pub async fn own(core: &Core) -> MemberReport {
         lost_files: core.files.loss().map(|loss| loss.to_string()).unwrap_or_default(),
         damage: core.lifecycle.damage().unwrap_or_default().to_owned(),
         lacks_checksums: core.files.database().is_some_and(|database| !database.has_checksums()),
-        reports_maintenance: true,
         tasks: core.records.tasks.report(),
         warnings: kvorum_telemetry::log::recent_warnings(),
-        has_plain_warnings: true,
         last_repair: repair::last(core),
         repairing_members: repair::repairing_members(core),
         interventions: core.records.activity.interventions.report(core.now()),
@@ -142,6 +133,10 @@ pub async fn own(core: &Core) -> MemberReport {
         last_log_index: last_entry.index.0,
         data_dir: core.config.data_dir.display().to_string(),
         archive: core.archive.as_ref().map(|archive| archive.state()),
+        // Without these, release 0.4 ignores parts of the report.
+        has_reliable_prefixes: true,
+        reports_maintenance: true,
+        has_plain_warnings: true,
         ..MemberReport::default()
     };
 
@@ -301,7 +296,7 @@ async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&M
 async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberReport, NoAnswer> {
     let report = match diagnostics::ask(core, dialer, member, "Report", &ReportRequest::default()).await {
         Ok(ReportResponse { mut reports, .. }) => reports.pop().unwrap_or_default(),
-        Err(NoAnswer::NoDiagnostics) => ask_older(core, dialer, member).await?,
+        Err(reason @ NoAnswer::NoDiagnostics) => without_answer(core, member, &reason),
         // The peer port of a starting member fails all requests for diagnostics.
         Err(reason) if reason.kind() == FailureKind::Broken => {
             return Err(diagnostics::ask_about_disk(dialer, member).await.unwrap_or(reason));
@@ -317,33 +312,11 @@ async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberRepo
     Ok(report)
 }
 
-/// Builds a partial report for a member that lacks the peer method `Report`, from its activity and slow requests.
-async fn ask_older(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberReport, NoAnswer> {
-    let (activity, slow) = join(
-        diagnostics::ask(core, dialer, member, "Activity", &ActivityRequest::default()),
-        diagnostics::ask(core, dialer, member, "SlowRequests", &SLOW_REQUESTS),
-    )
-    .await;
-    match activity {
-        Ok(ActivityResponse { header, mut members }) => Ok(MemberReport {
-            cluster_id: core.config.cluster_id,
-            activity: members.pop(),
-            slow_requests: slow.map_or_else(|_| Vec::new(), |slow: SlowRequestsResponse| slow.requests),
-            term: header.map_or(0, |header| header.raft_term),
-            is_partial: true,
-            ..MemberReport::default()
-        }),
-        Err(reason @ NoAnswer::NoDiagnostics) => Ok(without_answer(core, member, &reason)),
-        Err(reason) => Err(reason),
-    }
-}
-
 fn without_answer(core: &Core, member: &Member, reason: &NoAnswer) -> MemberReport {
     MemberReport {
         cluster_id: core.config.cluster_id,
         activity: Some(reason.activity_of(member)),
         unavailable_kind: reason.kind().into(),
-        is_partial: true,
         ..MemberReport::default()
     }
 }

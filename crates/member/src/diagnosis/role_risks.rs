@@ -1,5 +1,5 @@
 //! Keeps a mixed cluster from disagreeing about a role: refuses ambiguous grants, and reports the roles at risk.
-//! `kvorum_store::auth::risks` decides which those are. Nothing is refused or reported if all peers run 0.2 or later.
+//! `kvorum_store::auth::risks` decides which those are. Nothing is refused or reported if all peers run Kvorum.
 
 use kvorum_api::etcdserverpb::AuthRoleGrantPermissionRequest;
 use kvorum_api::kvorumpb::MemberReport;
@@ -28,8 +28,8 @@ pub fn refusal(core: &Core, grant: &AuthRoleGrantPermissionRequest) -> Option<St
         _ => return None,
     };
     Some(format!(
-        "member {} {runs} etcd or Kvorum before 0.2, and might keep the former rights for this range, because the role \
-         {} has or had more than 12 permissions; revoke the permission first, and then grant it again",
+        "member {} {runs} etcd, and might keep the former rights for this range, because the role {} has or had more \
+         than 12 permissions; revoke the permission first, and then grant it again",
         to_hex(peer),
         quote(&grant.name),
     ))

@@ -12,7 +12,6 @@ use kvorum_api::kvorumpb::{
 };
 use kvorum_base::ids::to_hex;
 
-use super::connections::classify;
 use super::considered_requests;
 use crate::findings::Subject;
 use crate::findings::words::{listed, plain};
@@ -33,7 +32,6 @@ pub struct Cluster {
     pub strangers: Vec<Member>,
     /// Slowest first.
     pub slow_requests: Vec<SlowRequest>,
-    /// Each has its kind.
     pub silent_endpoints: Vec<SilentEndpoint>,
 }
 
@@ -66,7 +64,7 @@ impl Member {
         let leader = MemberId::from_wire(activity.leader);
         let name = if activity.member_name.is_empty() { to_hex(id) } else { plain(&activity.member_name) };
         let is_down = !activity.unavailable.is_empty() && !activity.has_no_diagnostics;
-        let failure = is_down.then(|| classify(report.unavailable_kind(), &activity.unavailable));
+        let failure = is_down.then(|| report.unavailable_kind());
         let paused = report.outlook.as_ref().map(Paused::of).unwrap_or_default();
         Self { id, leader, name, listing, activity, report, failure, paused }
     }
@@ -127,8 +125,7 @@ impl Member {
     /// Why one of its contacts fails, if it does.
     pub fn failure_of(&self, contact: &Contact) -> Option<FailureKind> {
         let given = self.report.contact_failures.iter().find(|failure| failure.member_id == contact.member_id);
-        let given = given.map_or(FailureKind::Unclassified, |failure| failure.kind());
-        (!contact.failure.is_empty()).then(|| classify(given, &contact.failure))
+        (!contact.failure.is_empty()).then(|| given.map_or(FailureKind::Unclassified, |failure| failure.kind()))
     }
 
     /// The value of a flag that should be equal on all members.
@@ -136,7 +133,7 @@ impl Member {
         value_of(&self.report.settings, flag)
     }
 
-    /// As [`Self::setting`], for the flags that only releases from 0.2 on report.
+    /// As [`Self::setting`], for the flags in the report's second list.
     pub fn further_setting(&self, flag: &str) -> Option<&str> {
         value_of(&self.report.further_settings, flag)
     }
@@ -171,7 +168,7 @@ fn newest_list(cluster_id: u64, reports: &[MemberReport]) -> Vec<etcdserverpb::M
 }
 
 impl Cluster {
-    pub fn new(id: u64, mut reports: Vec<MemberReport>, mut silent_endpoints: Vec<SilentEndpoint>) -> Self {
+    pub fn new(id: u64, mut reports: Vec<MemberReport>, silent_endpoints: Vec<SilentEndpoint>) -> Self {
         reports.retain(|report| report.activity.is_some());
         let mut members = Vec::new();
         for listing in newest_list(id, &reports) {
@@ -188,9 +185,6 @@ impl Cluster {
         members.sort_by_key(|member| (member.activity.member_name.clone(), member.id));
         strangers.sort_by(|one, other| one.report.endpoint.cmp(&other.report.endpoint));
         let slow_requests = considered_requests(members.iter().flat_map(|own| &own.report.slow_requests));
-        for silent in &mut silent_endpoints {
-            silent.set_kind(classify(silent.kind(), &silent.reason));
-        }
         // Only its client port tells what such a member does. If it has no data, that matters more.
         for starting in silent_endpoints.iter().filter(|silent| silent.kind() == FailureKind::Starting) {
             let unexplained = members.iter_mut().filter(|member| member.is_down() && !member.waits_without_data());
@@ -289,10 +283,9 @@ impl Cluster {
         if own.is_some_and(|own| own.answers() && own.leader != Some(leader) && own.report.term >= term) {
             return None;
         }
-        // A leader of this version would have passed on the reports of a majority.
-        let is_older =
-            own.is_some_and(|own| (own.answers() && own.report.is_partial) || own.activity.has_no_diagnostics);
-        (self.has_majority() || is_older).then_some(leader)
+        // A leader that runs Kvorum would have passed on the reports of a majority.
+        let runs_etcd = own.is_some_and(|own| own.activity.has_no_diagnostics);
+        (self.has_majority() || runs_etcd).then_some(leader)
     }
 
     /// The ids of the members with this alarm, as any member knows them.

@@ -1,31 +1,6 @@
-//! What to do about a connection to a peer port that fails, and the kind of a failure that an older version has
-//! reported.
+//! What to do about a connection to a peer port that fails.
 
 use kvorum_api::kvorumpb::FailureKind;
-
-/// For reports that have only the text of an error. The first match counts.
-const KEYWORDS: &[(FailureKind, &[&str])] = &[
-    (FailureKind::OtherMember, &["another member answers", "precondition failed"]),
-    (FailureKind::OtherCluster, &["cluster id mismatch"]),
-    (FailureKind::Refused, &["connection refused"]),
-    (FailureKind::Lookup, &["failed to lookup", "lookup of its name", "no such host"]),
-    (FailureKind::Silent, &["although the port accepts"]),
-    (FailureKind::TimedOut, &["no answer", "i/o timeout"]),
-    (FailureKind::Unreachable, &["attempt to connect timed out", "is unreachable", "no route"]),
-    (FailureKind::Protocol, &["invalid http version", "want https"]),
-    (FailureKind::Tls, &["certificate", "fatal alert", "tls", "plain http", "corrupt message"]),
-];
-
-/// The kind that a report gives, or else the one that its text suggests. URLs in the text do not count.
-pub fn classify(given: FailureKind, text: &str) -> FailureKind {
-    if given != FailureKind::Unclassified {
-        return given;
-    }
-    let words: Vec<&str> = text.split(' ').filter(|word| !word.contains("://")).collect();
-    let text = words.join(" ").to_lowercase();
-    let found = KEYWORDS.iter().find(|(_, keywords)| keywords.iter().any(|keyword| text.contains(keyword)));
-    found.map_or(FailureKind::Broken, |(kind, _)| *kind)
-}
 
 /// Whether the member at the other end answers the diagnosis.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -133,7 +133,7 @@ fn listener_hint(links: &[BrokenLink]) -> String {
 fn no_leader(cluster: &Cluster, broken: &[BrokenLink]) -> Finding {
     let is_election = broken.is_empty()
         && !cluster.members.iter().any(Member::is_down)
-        && cluster.answering().any(|member| !member.report.is_partial)
+        && cluster.answering().next().is_some()
         && cluster.answering().all(|member| member.report.leaderless_milliseconds < ELECTION_MILLISECONDS);
     if is_election {
         let summary = "An election is under way.".to_owned();
@@ -224,8 +224,8 @@ fn no_election(cluster: &Cluster, down: &[&Member], broken: &[BrokenLink]) -> (S
     const WAIT: &str = "Wait a few seconds for an election. If there is still no leader, check the peer URLs, the \
         firewall and the certificates between the members, and their disks.";
     let voters = cluster.voters().count();
-    let older = names(cluster.voters().filter(|member| member.activity.has_no_diagnostics));
-    let doubt = if older.is_empty() { older } else { format!(" (whether {older} have one cannot be asked)") };
+    let of_etcd = names(cluster.voters().filter(|member| member.activity.has_no_diagnostics));
+    let doubt = if of_etcd.is_empty() { of_etcd } else { format!(" (whether {of_etcd} have one cannot be asked)") };
     let missing = if down.is_empty() { String::new() } else { format!(" (not {})", names(down.iter().copied())) };
     let state = format!(
         "There is no leader{doubt}, although {} of {voters} voting members answer{missing}",
@@ -380,7 +380,7 @@ fn is_cut_off(member: &Member, leader: MemberId, broken: &[BrokenLink]) -> bool 
     let Member { activity, report, .. } = member;
     let has_lasted = member.leader.is_none()
         && activity.uptime_seconds >= STARTING_SECONDS
-        && (report.is_partial || report.leaderless_milliseconds >= ELECTION_MILLISECONDS);
+        && report.leaderless_milliseconds >= ELECTION_MILLISECONDS;
     is_deaf_learner(member, leader, broken)
         || (member.leader != Some(leader) && (has_lasted || broken_directions(member, leader, broken) > 0))
 }

@@ -12,7 +12,7 @@ use super::cluster::{Cluster, Member, names};
 use super::refusals::{GIVEN_UP, Kind, REFUSALS, RefusalRule};
 use crate::activity::failures::{COMPACTED_WATCH, DEADLINE_EXCEEDED, UNKNOWN_RENEWAL, is_expected};
 use crate::activity::interventions::ACCESS_CHANGES;
-use crate::findings::words::{failed_calls, lasted, plain};
+use crate::findings::words::{failed_calls, lasted};
 use crate::findings::{Cause, Finding, Subject, catalog, warning_if};
 
 /// Failures are a warning from this share of the requests on, and only if there are several.
@@ -217,7 +217,7 @@ fn refused(failed: &Failed<'_>, refusal: &RefusalRule) -> Option<Finding> {
 
 /// All other failures, such as timeouts. Those that continue come first.
 fn unexplained(cluster: &Cluster) -> Option<Finding> {
-    other_failures(cluster, false).or_else(|| of_older_versions(cluster)).or_else(|| other_failures(cluster, true))
+    other_failures(cluster, false).or_else(|| other_failures(cluster, true))
 }
 
 fn is_much(failures: u64, calls: u64) -> bool {
@@ -248,15 +248,4 @@ fn failed_otherwise(cluster: &Cluster, failed: &Failed<'_>) -> Option<Finding> {
         catalog::entry(Cause::FailingRequests).remedy
     };
     Some(failed.finding(is_much || failed.has_lasted(), Subject::Cluster, summary, advice))
-}
-
-/// They tell only the number.
-fn of_older_versions(cluster: &Cluster) -> Option<Finding> {
-    let older = cluster.answering().filter(|member| member.report.is_partial);
-    let failures = older.flat_map(|member| &member.activity.intervals).map(|interval| interval.failures).sum();
-    let calls = cluster.calls();
-    let error = cluster.slow_requests.iter().map(|request| &*request.error).find(|error| !error.is_empty());
-    let example = error.map_or(String::new(), |error| format!(", for example with {}", plain(error)));
-    let summary = format!("{} of {} requests of the last minute failed{example}.", count(failures), count(calls));
-    is_much(failures, calls).then(|| Finding::warning(Cause::FailingRequests, Subject::Cluster, summary))
 }

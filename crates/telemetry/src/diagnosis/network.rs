@@ -93,7 +93,7 @@ fn slow_network(cluster: &Cluster, waited: u64) -> Option<Finding> {
         cluster.members.iter().filter_map(|member| Some((member, fastest_of(cluster, &trips, member)?))).collect();
     let fastest = by_member.iter().map(|(_, time)| *time).min()?;
     let (slowest, round_trip) = *by_member.iter().max_by_key(|(_, time)| *time)?;
-    let known = cluster.answering().filter(|member| !member.report.is_partial).map(tolerated_by).min();
+    let known = cluster.answering().map(tolerated_by).min();
     let is_too_slow = longest.microseconds > known.unwrap_or(HEARTBEAT_MILLISECONDS * 1000);
 
     let timeouts = match is_too_slow {

@@ -105,10 +105,6 @@ pub fn not_checked(cluster: &Cluster, are_client_urls_tried: bool) -> Vec<String
             gaps.push(format!("{name}, which does not answer"));
         } else if activity.has_no_diagnostics {
             gaps.push(format!("{name}, except that it answers: {}", activity.unavailable));
-        } else if report.is_partial {
-            gaps.push(format!(
-                "whom {name} reaches, its stalls, errors, reserves and last hour: it runs an older version"
-            ));
         }
         let unchecked = report.outlook.iter().flat_map(|outlook| &outlook.unchecked);
         gaps.extend(unchecked.map(|gap| format!("on {name}, {gap}")));

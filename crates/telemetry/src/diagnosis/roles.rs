@@ -24,8 +24,8 @@ pub fn findings(cluster: &Cluster) -> Vec<Finding> {
     let is_mixed = cluster.answering().any(|member| member.report.has_older_peer);
     let start = |role: &&RoleAtRisk| format!("{} (at the key {})", plain(&role.role), quote(&role.key));
     let summary = format!(
-        "{} etcd or Kvorum before 0.2, so a grant that reduces rights can make the data diverge in a role that has or \
-         had more than 12 permissions, several with the same start key: {}.",
+        "{} etcd, so a grant that reduces rights can make the data diverge in a role that has or had more than 12 \
+         permissions, several with the same start key: {}.",
         if is_mixed { "A member runs" } else { "A member that has not answered may run" },
         listed(&roles.values().map(start).collect::<Vec<_>>()),
     );

@@ -26,10 +26,7 @@ fn versions(cluster: &Cluster) -> Option<Finding> {
     let running: Vec<&Member> = cluster.members.iter().filter(|member| !member.is_down()).collect();
     running.windows(2).find(|pair| pair[0].activity.version != pair[1].activity.version)?;
     let described = |Member { name, activity, .. }: &Member| {
-        format!(
-            "{name} runs {}",
-            if activity.has_no_diagnostics { "etcd, or an older Kvorum" } else { &activity.version }
-        )
+        format!("{name} runs {}", if activity.has_no_diagnostics { "etcd" } else { &activity.version })
     };
     let all: Vec<String> = running.into_iter().map(described).collect();
     let summary = format!("The members run different versions: {}.", all.join(", "));
@@ -67,7 +64,7 @@ fn differing(members: &[&Member], member: &Member, list: fn(&MemberReport) -> &V
 }
 
 fn flags(cluster: &Cluster) -> Option<Finding> {
-    let telling: Vec<&Member> = cluster.answering().filter(|member| !member.report.is_partial).collect();
+    let telling: Vec<&Member> = cluster.answering().collect();
     let mut differences = Vec::new();
     for member in &telling {
         let mut own = differing(&telling, member, |report| &report.settings);

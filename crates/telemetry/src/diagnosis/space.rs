@@ -89,11 +89,11 @@ fn is_compaction_enough(member: &Member, history: HistorySize) -> bool {
 /// All members have the same keys, so the sample of another one will do.
 fn largest_prefixes<'a>(cluster: &'a Cluster, member: Option<&'a Member>) -> &'a [PrefixShare] {
     let reports = member.into_iter().chain(cluster.answering()).map(|member| &member.report);
-    let mut samples = reports.filter(|report| report.has_reliable_prefixes).map(|report| &report.largest_prefixes);
+    let mut samples = reports.map(|report| &report.largest_prefixes);
     samples.find(|sample| !sample.is_empty()).map_or(&[], |sample| sample)
 }
 
-/// The reserve that the member's log and metrics judge too. Older versions report only the sizes.
+/// The reserve that the member's log and metrics judge too. Until it has measured one, its sizes are used.
 fn quota(member: &Member) -> Option<Reserve> {
     let reported = member.report.outlook.iter().flat_map(|outlook| &outlook.reserves);
     reported.take(JUDGED_RESERVES_MAX).find(|reserve| reserve.kind() == Kind::Quota).cloned().or_else(|| {
@@ -206,7 +206,7 @@ fn free_space(cluster: &Cluster) -> Option<Finding> {
 }
 
 fn endless_history(cluster: &Cluster) -> Option<Finding> {
-    let member = cluster.answering().filter(|own| !own.report.is_partial).max_by_key(|own| own.activity.revision)?;
+    let member = cluster.answering().max_by_key(|own| own.activity.revision)?;
     let keys = member.report.keys;
     // After a restore, the numbers of revisions have a gap, and only the bytes tell how many there can be.
     let history = history_size(cluster).map(|history| history.database_bytes);

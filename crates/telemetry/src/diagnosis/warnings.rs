@@ -26,8 +26,7 @@ fn finding(member: &Member, warning: &LoggedWarning) -> Finding {
     let severity = warning_if(*is_error && *age_milliseconds <= ERROR_AGE_MILLISECONDS_MAX);
 
     let times = if *lines > 1 { format!(" {} times, most recently", count(*lines)) } else { String::new() };
-    let is_quoted = !details.is_empty() && member.report.has_plain_warnings;
-    let details = if is_quoted { format!(": {details}") } else { String::new() };
+    let details = if details.is_empty() { String::new() } else { format!(": {details}") };
     let summary =
         format!("{} logged {}{times} {} ago{details}.", member.name, quote(message), lasted(*age_milliseconds));
     let finding = Finding::new(severity, Cause::LoggedWarning, Subject::Member(member.id), summary);

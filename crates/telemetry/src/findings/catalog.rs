@@ -280,10 +280,10 @@ pub fn entry(cause: Cause) -> Entry {
         DifferentVersions => row("The members run different versions.",
             "This is expected during an upgrade. Finish it: new features stay off until all members have the new \
              version."),
-        RoleAtRisk => row("Members of etcd, or of Kvorum before 0.2, can [disagree about a \
-            role](../differences.md#roles-with-more-than-12-permissions) with newer members.",
-            "Until all members run Kvorum 0.2 or later, run `role revoke-permission` before each grant that reduces \
-             the role's rights. Or move permissions with the same start key to separate roles."),
+        RoleAtRisk => row("Members of etcd can [disagree about a \
+            role](../differences.md#roles-with-more-than-12-permissions) with members of Kvorum.",
+            "Until all members run Kvorum, run `role revoke-permission` before each grant that reduces the role's \
+             rights. Or move permissions with the same start key to separate roles."),
         DifferentSettings => row("Flags that should be equal differ. Different keys for tokens are a warning.",
             "Give all members the same values: otherwise elections, and which requests succeed, depend on the member."),
         Misconfiguration => row("A setting that guards access or data is [not in \

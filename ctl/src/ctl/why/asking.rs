@@ -9,7 +9,7 @@ use kvorum_api::kvorumpb::{ExamineRequest, ExamineResponse, MemberReport, Silent
 use kvorum_api::{Cause, Code, EtcdError};
 use kvorum_base::quotation::first_sentence;
 use kvorum_base::urls::Scheme;
-use kvorum_client::diagnostics::{DiagnoseResponse, Finding, MemberView, Severity, Survey, Unanswered};
+use kvorum_client::diagnostics::{Finding, MemberView, Severity, Survey, Unanswered};
 use kvorum_client::transport::Http2;
 use kvorum_client::{Client, Connection, Diagnostics, Error, ErrorKind, Transport as _};
 use kvorum_net::failure::{ConnectionFailure, FailureKind};
@@ -95,7 +95,7 @@ async fn diagnose(
         answer => answer,
     };
     let mut answer = match answer {
-        None => return asking.without_reports(&unanswered).await,
+        None => return asking.without_reports(&unanswered),
         Some(Err(error)) if is_refusal(&error) => return Err(failure(&error)),
         Some(Err(error)) => return Ok(unexamined::diagnosis(&asking.survey.reports(), error.text())),
         Some(Ok(answer)) => complete(&mut asking, answer, request, &unanswered).await,
@@ -174,7 +174,7 @@ impl<'a> Asking<'a> {
     /// Clients for the endpoints that answer. None of them if the reports settle that these are one cluster: each
     /// endpoint gave one with its own ids, and no term has two leaders.
     fn to_compare(&self, unanswered: &[Unanswered]) -> Vec<(&'a str, Client)> {
-        let is_silent = |endpoint: &String| unanswered.iter().any(|one| one.endpoint == *endpoint && !is_older(one));
+        let is_silent = |endpoint: &String| unanswered.iter().any(|one| one.endpoint == *endpoint && !runs_etcd(one));
         let answering: BTreeSet<&String> = self.settings.endpoints.iter().filter(|one| !is_silent(one)).collect();
         let reports = self.survey.reports();
         let leader_of = |report: &MemberReport| Some((report.term, report.activity.as_ref()?.leader));
@@ -205,7 +205,7 @@ impl<'a> Asking<'a> {
         let timed_out = || ConnectionFailure::new(FailureKind::TimedOut, "no answer in time");
         let failure = match &silent.error {
             Some(error) if error.kind() == ErrorKind::Unimplemented => {
-                ConnectionFailure::new(FailureKind::Protocol, "it runs etcd, or an older version of Kvorum")
+                ConnectionFailure::new(FailureKind::Protocol, "it runs etcd")
             }
             Some(error) if error.code() == Code::OutOfRange => {
                 ConnectionFailure::new(FailureKind::Starting, first_sentence(error.text()))
@@ -262,11 +262,6 @@ impl<'a> Asking<'a> {
         definite_failure(&transport).filter(|_| !is_ready).map_or(Ok(()), Err)
     }
 
-    /// Clients that log in, for the endpoints that run etcd or an older version.
-    fn older(&self, unanswered: &[Unanswered]) -> Vec<Client> {
-        unanswered.iter().filter(|one| is_older(one)).filter_map(|one| self.logging_in(&one.endpoint)).collect()
-    }
-
     /// Asks the other members that the reports list. Returns whether one of them answered.
     async fn ask_listed(&mut self) -> bool {
         let settings = self.settings;
@@ -280,7 +275,8 @@ impl<'a> Asking<'a> {
 
     /// A member of etcd knows the others, and one of them may run Kvorum.
     async fn ask_beyond_etcd(&mut self, unanswered: &[Unanswered]) {
-        let Some(client) = self.older(unanswered).into_iter().next() else { return };
+        let mut of_etcd = unanswered.iter().filter(|one| runs_etcd(one));
+        let Some(client) = of_etcd.find_map(|one| self.logging_in(&one.endpoint)) else { return };
         let Ok(list) = client.cluster().members().serializable().await else { return };
         let urls = list.members.iter().flat_map(|member| &member.client_urls);
         let settings = self.settings;
@@ -289,20 +285,9 @@ impl<'a> Asking<'a> {
         self.survey.ask(further).await;
     }
 
-    /// No endpoint gave a report. Members of older versions diagnose the cluster as they see it; the one that finds the
-    /// least is not cut off.
-    async fn without_reports(&self, unanswered: &[Unanswered]) -> Result<ExamineResponse, Failure> {
-        let answers =
-            join_all(self.older(unanswered).iter().map(async |older| older.diagnostics().diagnose().await)).await;
-        let worst = |answer: &&DiagnoseResponse| answer.findings.iter().map(Finding::severity).max();
-        if let Some(answer) = answers.iter().flatten().min_by_key(worst) {
-            let DiagnoseResponse { header, findings, summary, slow_requests } = answer.clone();
-            let not_checked =
-                vec!["who reaches and follows whom: the members that answered run an older version".to_owned()];
-            return Ok(ExamineResponse { header, findings, summary, slow_requests, not_checked, ..Default::default() });
-        }
-        let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
-        let mut errors = errors.chain(unanswered.iter().filter_map(|silent| silent.error.as_ref()));
+    /// The diagnosis if no endpoint gave a report.
+    fn without_reports(&self, unanswered: &[Unanswered]) -> Result<ExamineResponse, Failure> {
+        let mut errors = unanswered.iter().filter_map(|silent| silent.error.as_ref());
         if let Some(refusal) = errors.find(|error| is_refusal(error) || error.kind() == ErrorKind::Unimplemented) {
             return Err(failure(refusal));
         }
@@ -314,8 +299,7 @@ pub fn config(settings: &Settings, endpoint: &str) -> Result<kvorum_client::Conf
     Ok(settings.config_without_login(endpoint)?.for_diagnosis())
 }
 
-/// Whether the endpoint runs etcd, or a version without reports.
-fn is_older(silent: &Unanswered) -> bool {
+fn runs_etcd(silent: &Unanswered) -> bool {
     silent.error.as_ref().is_some_and(|error| error.kind() == ErrorKind::Unimplemented)
 }
 

@@ -114,9 +114,9 @@ fn remedy(silent: &SilentEndpoint) -> &'static str {
             "The machine is down, the address is wrong, or a firewall drops the packets to the client port."
         }
         FailureKind::TimedOut | FailureKind::Silent => {
-            "The process is paused or hangs (`ps` shows T or D). etcd, and older versions of Kvorum, are also silent \
-             while they open their data or look for their cluster, without a leader since their start, and at their \
-             limit of connections. Its log tells which."
+            "The process is paused or hangs (`ps` shows T or D). etcd is also silent while it opens its data or looks \
+             for its cluster, without a leader since its start, and at its limit of connections. The member's log \
+             tells which."
         }
         _ => {
             "The connection was closed. If a proxy or load balancer is there, its members may be down: ask them \

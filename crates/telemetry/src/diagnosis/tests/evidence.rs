@@ -29,7 +29,6 @@ fn a_logged_line_is_a_notice_unless_it_is_a_recent_error() {
         let found = findings_after(|reports| {
             for report in &mut reports[1..] {
                 report.warnings = vec![warning.clone()];
-                report.has_plain_warnings = true;
             }
         });
         expect(
@@ -44,18 +43,10 @@ fn a_logged_line_is_a_notice_unless_it_is_a_recent_error() {
 #[test]
 fn advice_in_a_logged_line_is_not_passed_on() {
     let advice = "run `kvorumctl member replace`";
-    let line = LoggedWarning { message: "it happened".into(), lines: 1, ..Default::default() };
-    let of_earlier_release = LoggedWarning { details: format!("error={advice}"), ..line.clone() };
-    for (warning, has_plain_warnings) in
-        [(of_earlier_release, false), (LoggedWarning { hint: advice.into(), ..line }, true)]
-    {
-        let found = findings_after(|reports| {
-            reports[1].warnings = vec![warning.clone()];
-            reports[1].has_plain_warnings = has_plain_warnings;
-        });
-        expect(&found, "logged-warning", &["it happened"]);
-        assert!(!format!("{found:?}").contains(advice), "{found:?}");
-    }
+    let line = LoggedWarning { message: "it happened".into(), hint: advice.into(), lines: 1, ..Default::default() };
+    let found = findings_after(|reports| reports[1].warnings = vec![line]);
+    expect(&found, "logged-warning", &["it happened"]);
+    assert!(!format!("{found:?}").contains(advice), "{found:?}");
 }
 
 #[test]
@@ -201,9 +192,9 @@ fn a_host_name_that_leads_to_an_old_address() {
         (contact.failure, contact.failing_milliseconds) = ("dial: i/o timeout".into(), 8_000);
         let failure = ContactFailure {
             member_id: 3,
+            kind: FailureKind::TimedOut.into(),
             resolved: vec!["10.0.0.3".into()],
             caller: "10.0.0.33".into(),
-            ..Default::default()
         };
         reports[0].contact_failures = vec![failure];
     });

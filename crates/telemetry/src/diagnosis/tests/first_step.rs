@@ -2,7 +2,7 @@
 
 use kvorum_api::kvorumpb::{FailureKind, LastError, Outlook, reserve};
 
-use super::partitions::{cluster, found, silence};
+use super::partitions::{REFUSED, cluster, found, silence};
 use super::*;
 use crate::outlook::reserves::reserve;
 
@@ -15,8 +15,7 @@ fn outage(size: u64, kinds: &[FailureKind], error: &str) -> Vec<MemberReport> {
     let mut reports = cluster(&vec![0; size as usize], &Vec::from_iter(down.clone().map(|id| (1, id))));
     reports.iter_mut().for_each(|report| (report.last_log_index, report.data_dir) = (9, "/data".into()));
     for (id, kind) in down.zip(kinds) {
-        silence(&mut reports, &[id], error);
-        reports[id as usize - 1].set_unavailable_kind(*kind);
+        silence(&mut reports, &[id], (*kind, error));
     }
     reports
 }
@@ -56,7 +55,7 @@ fn an_error_is_quoted_without_the_steps_that_its_member_has_proposed() {
     let error = "/data is not usable. Wrong --data-dir? If not, use --force-new-cluster";
     for (leader, has_lost_data) in [(0, false), (0, true), (1, false), (1, true)] {
         let mut reports = cluster(&[leader; 3], &[(1, 3), (2, 3)]);
-        silence(&mut reports, &[3], "Connection refused (os error 111)");
+        silence(&mut reports, &[3], REFUSED);
         let mut waiting = reports.clone();
         waiting[2].set_unavailable_kind(FailureKind::NoData);
         let waiting = format!("{:?}", examine(0, waiting, &[endpoint(3, FailureKind::Starting, error)]).findings);
@@ -127,7 +126,7 @@ fn the_archive_is_not_blamed_without_a_leader() {
 #[test]
 fn equal_findings_are_one_unless_the_caller_wants_each() {
     let mut reports = cluster(&[1; 5], &[]);
-    silence(&mut reports, &[4, 5], "connection refused");
+    silence(&mut reports, &[4, 5], REFUSED);
     expect(&found(reports.clone()), "unreachable-member", &["m4 does not answer", "also concerns m5"]);
 
     let each = super::super::examine(0, ExamineRequest { reports, lists_each_member: true, ..Default::default() });

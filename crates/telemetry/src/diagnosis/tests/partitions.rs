@@ -1,11 +1,14 @@
 //! Members that are down, cut off, or do not belong to the cluster.
 
-use kvorum_api::kvorumpb::{Incident, LastError, LateFollower, Outlook, incident};
+use kvorum_api::kvorumpb::{ContactFailure, FailureKind, Incident, LastError, LateFollower, Outlook, incident};
 
 use super::*;
 
-const TIMEOUT: &str = "dial: i/o timeout";
-const REFUSED: &str = "Connection refused (os error 111)";
+/// Why a connection fails: the kind, and the text.
+type Failure<'a> = (FailureKind, &'a str);
+
+const TIMEOUT: Failure = (FailureKind::TimedOut, "dial: i/o timeout");
+pub const REFUSED: Failure = (FailureKind::Refused, "Connection refused (os error 111)");
 
 /// Members with the ids 1, 2, … that follow these leaders. Each pair in `cuts` is a member that does not reach another.
 pub fn cluster(leaders: &[u64], cuts: &[(u64, u64)]) -> Vec<MemberReport> {
@@ -18,9 +21,8 @@ pub fn cluster(leaders: &[u64], cuts: &[(u64, u64)]) -> Vec<MemberReport> {
     };
     let mut reports = reports(&(1..).zip(leaders).map(member).collect::<Vec<_>>());
     for (from, to) in cuts {
-        let contact = contact(&mut reports, *from, *to);
-        contact.failure = TIMEOUT.to_owned();
-        contact.failing_milliseconds = 8_000;
+        fail(&mut reports, *from, *to, TIMEOUT);
+        contact(&mut reports, *from, *to).failing_milliseconds = 8_000;
     }
     reports
 }
@@ -29,10 +31,23 @@ fn contact(reports: &mut [MemberReport], from: u64, to: u64) -> &mut Contact {
     reports[from as usize - 1].contacts.iter_mut().find(|contact| contact.member_id == to).expect("a contact")
 }
 
-pub fn silence(reports: &mut [MemberReport], ids: &[u64], reason: &str) {
+fn fail(reports: &mut [MemberReport], from: u64, to: u64, (kind, text): Failure) {
+    contact(reports, from, to).failure = text.to_owned();
+    let failures = &mut reports[from as usize - 1].contact_failures;
+    failures.retain(|failure| failure.member_id != to);
+    failures.push(ContactFailure { member_id: to, kind: kind.into(), ..ContactFailure::default() });
+}
+
+fn refusing(endpoint: &str) -> SilentEndpoint {
+    let (kind, reason) = REFUSED;
+    SilentEndpoint { endpoint: endpoint.into(), reason: reason.into(), kind: kind.into(), ..Default::default() }
+}
+
+pub fn silence(reports: &mut [MemberReport], ids: &[u64], (kind, reason): Failure) {
     for id in ids {
         let activity = MemberActivity { member_id: *id, unavailable: reason.to_owned(), ..MemberActivity::default() };
-        reports[*id as usize - 1] = MemberReport { activity: Some(activity), is_partial: true, ..Default::default() };
+        reports[*id as usize - 1] =
+            MemberReport { activity: Some(activity), unavailable_kind: kind.into(), ..Default::default() };
     }
 }
 
@@ -87,9 +102,7 @@ fn a_minority_says_what_it_cannot_know() {
 fn members_that_refuse_on_both_ports_are_down() {
     let mut reports = cluster(&[0, 0, 0], &[]);
     silence(&mut reports, &[2, 3], REFUSED);
-    let silent =
-        |endpoint: &str| SilentEndpoint { endpoint: endpoint.into(), reason: REFUSED.into(), ..Default::default() };
-    let found = examine(0, reports, &[silent("m2:2379"), silent("http://m3:2379")]).findings;
+    let found = examine(0, reports, &[refusing("m2:2379"), refusing("http://m3:2379")]).findings;
     let words = ["nothing can be written: 1 of 3 voting members answer", "m2: Connection refused", "Start the member"];
     assert!(is_harmless(&expect(&found, "no-leader", &words)));
 }
@@ -126,7 +139,7 @@ fn cuts_that_leave_everybody_a_leader() {
         &["m2 cannot reach m3", "m3 cannot reach m2"],
     );
     let mut reports = cluster(&[1, 1, 1], &[(1, 3), (2, 3)]);
-    contact(&mut reports, 1, 3).failure = "invalid peer certificate: UnknownIssuer".to_owned();
+    fail(&mut reports, 1, 3, (FailureKind::Tls, "invalid peer certificate: UnknownIssuer"));
     let found = found(reports);
     expect(&found, "broken-link", &["UnknownIssuer", "--peer-trusted-ca-file"]);
     assert_eq!(found[0].member_id, 3);
@@ -169,7 +182,7 @@ fn only_a_member_that_never_started_may_be_removed() {
 #[test]
 fn members_of_etcd_count_as_running_and_as_not_checked() {
     let mut reports = cluster(&[1, 1, 1], &[]);
-    silence(&mut reports, &[1, 2], "it runs etcd");
+    silence(&mut reports, &[1, 2], (FailureKind::Protocol, "it runs etcd"));
     reports[..2].iter_mut().for_each(|report| activity(report).has_no_diagnostics = true);
     let answer = examine(0, reports, &[]);
     expect(&answer.findings, "different-versions", &["m1 runs etcd"]);
@@ -218,7 +231,7 @@ fn leaders_that_crash_need_no_longer_timeouts() {
 #[test]
 fn a_member_that_a_repair_has_added_needs_no_removal() {
     let mut reports = cluster(&[1, 1, 1], &[(1, 3), (2, 3)]);
-    silence(&mut reports, &[3], "Connection refused (os error 111)");
+    silence(&mut reports, &[3], REFUSED);
     for report in &mut reports[..2] {
         report.members[2].name.clear();
         report.members[2].client_urls.clear();
@@ -249,7 +262,7 @@ fn lost_packets() {
 #[test]
 fn a_member_that_answers_need_not_be_started() {
     let mut reports = cluster(&[1, 1, 1], &[(1, 3)]);
-    contact(&mut reports, 1, 3).failure = REFUSED.to_owned();
+    fail(&mut reports, 1, 3, REFUSED);
     assert!(!expect(&found(reports), "broken-link", &["--listen-peer-urls"]).contains("Start"));
 }
 
@@ -269,7 +282,7 @@ fn strangers_among_the_endpoints() {
     expect(&stranger(0xbad, 9), "other-cluster", &["there:2379 to bad"]);
     expect(&stranger(0, 0), "removed-member", &["there:2379"]);
     assert!(is_harmless(&expect(&stranger(0, 9), "split-cluster", &["m1 and m9"])));
-    let silent = SilentEndpoint { endpoint: "m2:2379".into(), reason: REFUSED.into(), ..Default::default() };
+    let silent = refusing("m2:2379");
     expect(
         &examine(0, cluster(&[1, 1, 1], &[]), &[silent]).findings,
         "unreachable-endpoint",
@@ -402,7 +415,7 @@ fn an_added_member_that_founded_its_own_cluster_is_the_only_suspect() {
         report.outlook = Some(Outlook { incidents, ..Outlook::default() });
     }
     let mut repaired = reports.clone();
-    silence(&mut reports, &[3], "http://m3:2380: cluster ID mismatch");
+    silence(&mut reports, &[3], (FailureKind::OtherCluster, "http://m3:2380: cluster ID mismatch"));
     expect(&found(reports), "unreachable-member", &["another cluster", "move its data directory aside"]);
     repaired[1..].iter_mut().for_each(|report| report.outlook = None);
     expect(&found(repaired), "recent-strangers", &["look at the caller"]);
@@ -412,7 +425,7 @@ fn an_added_member_that_founded_its_own_cluster_is_the_only_suspect() {
 fn a_host_name_does_not_choose_the_advice() {
     for host in ["etcd-tls-0", "certificate-store", "lookup-1"] {
         let mut reports = cluster(&[1, 1, 1], &[]);
-        silence(&mut reports, &[3], &format!("http://{host}:2380: {REFUSED}"));
+        silence(&mut reports, &[3], (FailureKind::Refused, &format!("http://{host}:2380: connection refused")));
         let text = expect(&found(reports), "unreachable-member", &["Start the member"]);
         assert!(!text.contains("TLS"), "{text}");
     }

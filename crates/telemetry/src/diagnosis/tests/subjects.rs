@@ -81,9 +81,6 @@ fn the_quota_has_one_finding_which_names_the_largest_prefixes() {
                 activity(report).alarms = alarms.to_vec();
             }
             let shares = [("/big\x1b/", 80), ("/b/", 15), ("/c/", 1)];
-            // An earlier release has another opinion.
-            reports[0].largest_prefixes = vec![PrefixShare { prefix: "/config/".into(), percent: 99 }];
-            reports[2].has_reliable_prefixes = true;
             reports[2].largest_prefixes =
                 shares.map(|(prefix, percent)| PrefixShare { prefix: prefix.into(), percent }).into();
         })
