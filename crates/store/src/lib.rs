@@ -83,7 +83,7 @@ pub use lease::{LeaseInfo, LeaseRules};
 pub use member::{Downgrade, Member, MemberChange, MemberChangeError, Membership, members_from_json, members_to_json};
 pub use open::{
     Job, Received, Restored, RestoredLease, StoreConfig, StoredIndex, StoredRevisions, Workers, has_client_data,
-    membership_of, open, open_with, read_auth, uncompacted_gap_end,
+    membership_of, open, open_with, uncompacted_gap_end,
 };
 pub use operations::OperationCounts;
 pub use reader::lock_keys::LockKey;

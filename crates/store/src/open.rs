@@ -519,7 +519,7 @@ pub fn membership_of(transaction: &dyn ReadTransaction) -> Result<Membership, Op
 }
 
 /// The users and roles in a database.
-pub fn read_auth(backend: &dyn Backend) -> Result<AuthState, OpenError> {
+fn read_auth(backend: &dyn Backend) -> Result<AuthState, OpenError> {
     let mut enabled = false;
     let mut revision = 0;
     read_bucket(backend, Bucket::Auth, &mut |key, value| {

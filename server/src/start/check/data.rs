@@ -18,9 +18,7 @@ use kvorum_cluster::verdict::{self, Disk, Evidence, Verdict};
 use kvorum_cluster::{bootstrap, versions};
 use kvorum_disk::bolt::{BoltError, BoltFile};
 use kvorum_disk::directory::{self, DirectoryContents, DirectoryError, MemberPaths};
-use kvorum_disk::{
-    ExchangeError, LmdbBackend, Marker, MemberFiles, REPLACE, RealFileSystem, ReopenError, WalOpenError,
-};
+use kvorum_disk::{ExchangeError, LmdbBackend, MemberFiles, REPLACE, RealFileSystem, ReopenError, WalOpenError};
 use kvorum_start::Settings;
 use kvorum_start::log::{JudgedLog, UnusableLog};
 use kvorum_start::machine::evidence_of_plan;
@@ -140,11 +138,6 @@ fn check_own(config: &Config, places: &MemberPaths, findings: &mut Findings<'_>)
         Some(database) => {
             let index_bytes = check_store(config, &database).map_err(StartError::of)?.index_bytes();
             stored = Some(Stored::Kvorum { index_bytes });
-            // Every start of 0.2 or later writes this file. Without it, the other members may be older too.
-            if !files.path(Marker::Replay).exists() {
-                let auth = kvorum_store::read_auth(&database).map_err(StartError::of)?;
-                roles::report(auth.roles_at_risk(), members, findings);
-            }
         }
         None => {
             findings.warn(format!("{} holds a log, but {data_dir} no database: check --data-dir", places.wal.display()))

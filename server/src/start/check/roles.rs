@@ -1,4 +1,4 @@
-//! Names the stored roles about whose rights this member could come to disagree with older members.
+//! Names the stored roles about whose rights this member could come to disagree with members of etcd.
 
 use kvorum_api::kvorumpb::RoleAtRisk;
 use kvorum_base::golang::quote;
@@ -17,9 +17,9 @@ pub(super) fn judge(key: &[u8], value: &[u8]) -> Result<Option<RoleAtRisk>, Reco
 pub(super) fn report(roles: impl IntoIterator<Item = RoleAtRisk>, members: usize, findings: &mut Findings<'_>) {
     for RoleAtRisk { role, key, .. } in roles.into_iter().filter(|_| members > 1) {
         findings.warn(format!(
-            "the role {} has more than 12 permissions, and several start at the key {}. While other members run etcd \
-             or Kvorum before 0.2, a grant that reduces its rights can make the data diverge: run `role \
-             revoke-permission` before each such grant, or move permissions with the same start key to separate roles",
+            "the role {} has more than 12 permissions, and several start at the key {}. While other members run \
+             etcd, a grant that reduces its rights can make the data diverge: run `role revoke-permission` before each \
+             such grant, or move permissions with the same start key to separate roles",
             quote(role),
             quote(key),
         ));
