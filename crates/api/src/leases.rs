@@ -63,6 +63,6 @@ pub enum WhileUndecided {
     /// The sender continues with other renewals, and asks again for the undecided lease.
     Continues,
     /// The sender waits for the decision, which blocks the later renewals of the same client stream. Members of etcd
-    /// and of early releases of Kvorum do this.
+    /// do this.
     Blocks,
 }

@@ -80,7 +80,7 @@ pub struct PeerMembers {
     /// A random number that the first leader after the bootstrap or restore drew. It tells apart two restores of the
     /// same snapshot. `None` if that leader did not run Kvorum, or the peer has dropped the record of its term.
     pub first_election: Option<u64>,
-    /// The members that the peer knows to have acknowledged log entries. etcd and earlier releases report none.
+    /// The members that the peer knows to have acknowledged log entries. etcd reports none.
     pub log_holders: BTreeSet<MemberId>,
 }
 

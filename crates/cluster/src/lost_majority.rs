@@ -43,7 +43,7 @@ pub enum Fate {
     OlderCopy(Position),
     /// It runs and votes, but its database is damaged.
     Damaged(Position),
-    /// It runs etcd or a release before 0.2, which do not tell where their logs end.
+    /// It runs etcd, which does not tell where its log ends.
     Running,
     /// Its port is open, but it has not said what it has.
     Starting,
@@ -78,9 +78,9 @@ pub enum Veto {
     )]
     RejectingSurvivor { member: String, reason: String },
     #[error(
-        "{0} runs etcd or a release before 0.2, which does not say how new its data are. Compare the members' raft \
-         terms and indexes with `kvorumctl endpoint status`. If that member is ahead, start it with \
-         --force-new-cluster instead. Otherwise stop it first"
+        "{0} runs etcd, which does not say how new its data are. Compare the members' raft terms and indexes with \
+         `kvorumctl endpoint status`. If that member is ahead, start it with --force-new-cluster instead. Otherwise \
+         stop it first"
     )]
     UncomparableSurvivor(String),
     #[error("the log of this member has changed since you were asked. Run the command again")]

@@ -376,7 +376,7 @@ fn list_for<'a>(replacement: &Replacement, survey: &'a Survey) -> Result<&'a Pee
     let missing = if is_running { Obstacle::ClusterHasChanged } else { Obstacle::NoQuorum };
     let cluster = survey.current_list(replacement.cluster_id).ok_or(missing)?;
 
-    // etcd and earlier releases do not name their history. But a forced cluster keeps only one of the former voters.
+    // etcd does not name its history. But a forced cluster keeps only one of the former voters.
     let remaining = cluster.voters().filter(|voter| replacement.other_voters.contains(&voter.id)).count();
     let has_changed = match cluster.history.zip(replacement.history) {
         Some((now, then)) => now.0 != then,

@@ -54,7 +54,7 @@ pub enum Obstacle {
     Silent(Member),
     #[error("{0} runs, and may have the newest data, but this member cannot ask it: {1}. Correct that, or stop it")]
     Rejecting(Member, String),
-    #[error("{0} runs etcd or an earlier release, and so does not tell how new its data are. To continue, {FORCE}")]
+    #[error("{0} runs etcd, and so does not tell how new its data are. To continue, {FORCE}")]
     Unknown(Member),
     #[error("the data of {0} come from another restore. Restore all members from the same snapshot")]
     OtherHistory(Member),

@@ -23,7 +23,7 @@ pub struct Witness {
     /// The member has completed a linearizable read just before it gave `cluster`. So a quorum works, and the list has
     /// every change that was committed before the question.
     pub is_current: bool,
-    /// `None` if the member runs etcd, or a release before 0.2.
+    /// `None` if the member runs etcd.
     pub standing: Option<Standing>,
 }
 
@@ -188,7 +188,7 @@ impl Survey {
         self.0.values().filter(move |witness| witness.cluster.cluster_id == cluster_id)
     }
 
-    /// Whether all members of the cluster with this id that have answered run Kvorum 0.2 or later.
+    /// Whether all members of the cluster with this id that have answered run Kvorum.
     pub fn are_all_kvorum(&self, cluster_id: u64) -> bool {
         self.of_cluster(cluster_id).all(|witness| witness.standing.is_some())
     }

@@ -552,8 +552,7 @@ impl Core {
         self.outgoing.peers().map(|peers| peers.metrics()).unwrap_or_default()
     }
 
-    /// Whether any peer last identified itself as etcd or as an old release of Kvorum. Such a peer expects this member
-    /// to compute a hash of every compaction.
+    /// Whether any peer last identified itself as etcd, which expects this member to hash every compaction.
     pub fn has_etcd_peer(&self) -> bool {
         self.outgoing.peers().is_some_and(|peers| peers.has_etcd_peer())
     }

@@ -28,8 +28,8 @@
 //! database, or that still runs on its old data.
 //!
 //! A founder that was not restored and starts on an empty disk receives the leader's database. With
-//! `--initial-cluster-state=new`, that works only if a restored member is already running, and runs Kvorum 0.2 or
-//! later. Otherwise the empty founder may serve an empty store under a leader that runs etcd, or a majority of empty
+//! `--initial-cluster-state=new`, that works only if a restored member is already running, and runs Kvorum.
+//! Otherwise the empty founder may serve an empty store under a leader that runs etcd, or a majority of empty
 //! founders may form a cluster without the data. `--wait-for-founders` makes empty founders wait for the restored
 //! member.
 

@@ -225,7 +225,7 @@ impl Subject<'_> {
                  restored, or not from the same point. Keep a copy of this directory, which may have newer writes. To \
                  restore the cluster, stop all members, and run `kvorumutl snapshot restore` with the same snapshot \
                  and flags for each. To keep the leader's data, or if the others were restored with this member but \
-                 ran as etcd or an earlier release before its first start, {replace_own}",
+                 ran as etcd before its first start, {replace_own}",
                 self.member_dir(),
                 self.member(*leader)
             ),

@@ -303,8 +303,7 @@ pub async fn times(
     ask_leader(core, began, async |leader| match leader {
         Leader::Here => times_as_leader(core, request).await.ok(),
         Leader::At(urls) => match questions::lease_times(dialer, &urls, *request, core.config.request_timeout).await {
-            // A leader that runs etcd or an early release of Kvorum reports a negative TTL for a lease that has run out
-            // but may not be revoked yet.
+            // A leader that runs etcd reports a negative TTL for a lease that has run out but may not be revoked yet.
             Ok(response) => Some(Some(LeaseTimeToLiveResponse { ttl: response.ttl.max(0), ..response })),
             Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)) => Some(None),
             Err(_) => None,

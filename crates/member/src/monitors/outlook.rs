@@ -197,8 +197,8 @@ impl Observer {
 
     /// Records an incident while an alarm is active.
     ///
-    /// During the alarm, the incident's reason is only the alarm's name, because Kvorum's third release (see
-    /// `VERSIONS.md`) compares that text. The largest key prefixes are added when a NOSPACE alarm ends.
+    /// During the alarm, the incident's reason is only the alarm's name, because the alarm's finding names the
+    /// largest key prefixes. They are added to the incident when a NOSPACE alarm ends.
     fn record_alarm(&mut self) {
         let records = &self.files.records;
         let now = unix_now();

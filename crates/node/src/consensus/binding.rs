@@ -5,7 +5,7 @@
 //! that term or not at all. Terms never decrease along a log. So a proposer that has applied an entry of a later term,
 //! but not its proposal, knows that the proposal will never be applied.
 //!
-//! Earlier releases refuse a proposal with a term. So a leader announces in its heartbeats that it accepts bound
+//! etcd does not bind a proposal to its term. So a leader announces in its heartbeats that it accepts bound
 //! proposals: it repeats its term in the field `logTerm`, which etcd neither sets nor reads in heartbeats.
 //!
 //! A bound proposal is also dropped if another program has replaced the leader's process meanwhile. etcd's raft ignores

@@ -1,5 +1,5 @@
-//! Facts that members add to raft's messages. They travel as bits of the field `rejectHint`, which etcd and earlier
-//! releases set and read only in responses to appends.
+//! Facts that members add to raft's messages. They travel as bits of the field `rejectHint`, which etcd sets and
+//! reads only in responses to appends.
 
 use kvorum_api::raftpb;
 use raft::eraftpb::Message;

@@ -1,9 +1,9 @@
 //! How long a former leader may still acknowledge lease renewals.
 //!
-//! A leader that runs Kvorum answers a renewal only after a quorum has confirmed it. etcd, and our releases that keep
-//! no history, are *hasty*: their leader answers until it notices that it has lost its quorum, for up to two election
-//! timeouts. etcd's next leader waits one of these for its election, and adds the other to each lease. Our elections
-//! may not wait at all, so a leader adds both if a hasty member may have led before it.
+//! A leader that runs Kvorum answers a renewal only after a quorum has confirmed it. etcd is *hasty*: its leader
+//! answers until it notices that it has lost its quorum, for up to two election timeouts. etcd's next leader waits one
+//! of these for its election, and adds the other to each lease. Our elections may not wait at all, so a leader adds
+//! both if a hasty member may have led before it.
 
 use std::collections::BTreeSet;
 

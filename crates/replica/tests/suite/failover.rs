@@ -135,7 +135,7 @@ fn a_deposed_leader_repeats_its_own_writes() {
     assert_eq!((cluster.answer(put), puts(&cluster, 3)), (Some(Answer::Applied), 1));
 }
 
-/// etcd and earlier releases pass a proposal on to the next leader, at any later time.
+/// etcd passes a proposal on to the next leader, at any later time.
 #[test]
 fn a_write_is_not_repeated_if_its_leader_may_pass_it_on() {
     let mut cluster = Cluster::new(3);

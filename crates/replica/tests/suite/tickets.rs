@@ -133,7 +133,7 @@ fn a_floor_of_another_history_or_beyond_the_log_is_refused() {
     assert_eq!(executed_puts(&cluster), 0);
 }
 
-/// The releases 0.2.0 and 0.3.0 take proposals that are bound to their term, but know no tickets.
+/// etcd knows no tickets.
 #[test]
 fn nothing_is_proposed_to_a_leader_that_announces_no_tickets() {
     let mut cluster = Cluster::new(3);

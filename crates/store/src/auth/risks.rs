@@ -1,7 +1,7 @@
-//! Finds the ranges of a role about whose rights members could come to disagree, if some run etcd or a release before
-//! 0.2. It only gives advice: applying an entry must never depend on it, because a start forgets a part of it.
+//! Finds the ranges of a role about whose rights members could come to disagree, if some run etcd. It only gives
+//! advice: applying an entry must never depend on it, because a start forgets a part of it.
 //!
-//! In those members, a grant replaces only the first permission with its start key, and is otherwise added as a
+//! In etcd, a grant replaces only the first permission with its start key, and is otherwise added as a
 //! duplicate. In a role with more than 12 permissions, Go's sort decides which is the first. For example, such a role
 //! may write the key `a` and the prefix `a`, and is granted `read` for the prefix. This member removes the right to
 //! write. An etcd member keeps it if the key comes first, and then applies puts that this member refuses.
@@ -36,7 +36,7 @@ enum Risk {
 }
 
 impl AuthState {
-    /// Whether a member of etcd, or of a release before 0.2, could have other rights than this member after the grant.
+    /// Whether a member of etcd could have other rights than this member after the grant.
     pub fn is_ambiguous(&self, grant: &AuthRoleGrantPermissionRequest) -> bool {
         let name = grant.name.as_str();
         let (Some(role), Some(risks), Some(new)) = (self.roles.get(name), self.risks.get(name), &grant.perm) else {

@@ -69,8 +69,7 @@ pub struct Paused {
 }
 
 impl Paused {
-    /// Their form in a report, which all releases read: one incident that is ongoing, so the rules about the last hour
-    /// pass over it.
+    /// Their form in a report: one incident that is ongoing, so the rules about the last hour pass over it.
     pub fn incident(self, now: i64) -> Option<Incident> {
         let ended = before(now, self.age);
         (self.count > 0).then(|| Incident {

@@ -285,7 +285,7 @@ impl World {
 }
 
 impl Member for Host {
-    /// So the archiver has only its own proofs, as beside members of the third release.
+    /// So the archiver has only its own proofs, as beside members of etcd.
     fn history_name(&self) -> Option<kvorum_api::HistoryName> {
         None
     }

@@ -137,7 +137,7 @@ pub struct Running {
     pub reader: Reader,
     pub wal: Wal,
     pub snap: SnapDirectory,
-    /// `None` in a process that knows nothing of histories, as those of etcd and of the third release.
+    /// `None` in a process that knows nothing of histories, as those of etcd.
     pub history: Option<HistoryFile>,
     /// Simulated time of the start.
     pub started: u64,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kvorum_api::{LogIndex, MemberId, Position, Term, raftpb};
 
-/// What a message's `history` field says about its sender. etcd and earlier releases of Kvorum say nothing.
+/// What a message's `history` field says about its sender. etcd says nothing.
 #[derive(Default)]
 pub(in crate::consensus) struct SenderState {
     /// The sender's voters. Empty while its log has a change of them that is not applied yet.

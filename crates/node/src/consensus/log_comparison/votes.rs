@@ -9,15 +9,14 @@
 //! start. No other jump of the term counts, because the member may have made that jump itself before its disk lost it.
 //!
 //! A voter may be silent for weeks, and transfers and failovers must not wait meanwhile. So a member that has caught up
-//! asks the candidate to skip, which costs one more round of votes. etcd and earlier releases cannot be asked. For
-//! them, the member skips by itself after an election timeout.
+//! asks the candidate to skip, which costs one more round of votes. etcd cannot be asked, so for etcd the member
+//! skips by itself after an election timeout.
 //!
 //! In three cases, a lost vote can still elect a leader that lacks later writes. The members with those writes then
 //! exit, and keep their files:
 //!
 //! - The candidate that got the vote was paused or cut off for the whole wait, and then completes its election.
-//! - With four or more voters, the leadership is transferred to etcd or a release up to 0.2, while a silent voter
-//!   campaigns with the lost vote.
+//! - With four or more voters, the leadership is transferred to etcd while a silent voter campaigns with the lost vote.
 //! - The disk has lost a skip, the next skip is shorter, and a member returns with the higher term and wins. Members
 //!   that run Kvorum refuse it their votes if they can tell that it lacks a committed write.
 

@@ -117,9 +117,9 @@ fn voters_whose_ports_were_closed_together_with_the_leaders_depose_no_leader() {
     assert_eq!(cluster.leadership(3), (2, 3), "the leader's next message ends the doubt");
 }
 
-/// Release 0.2 announces nothing. After a refusal it grants pre-votes, and campaigns by its timer.
+/// Like etcd, this survivor announces nothing. It only grants pre-votes, or campaigns by its timer.
 #[test]
-fn a_survivor_of_an_earlier_release_elects_and_is_elected() {
+fn a_survivor_that_announces_nothing_elects_and_is_elected() {
     let mut cluster = without_leader(3);
     cluster.member(2).give_up_leader();
     cluster.refuse(&[3], 2);
