@@ -34,7 +34,9 @@ pub mod outgoing;
 pub mod own_files;
 #[cfg(debug_assertions)]
 pub mod panic_points;
+pub(crate) mod quota_alarm;
 pub mod raft_status;
+pub(crate) mod reclaim_state;
 pub mod task_waits;
 pub mod turns;
 pub mod unreachable;
@@ -83,8 +85,8 @@ use crate::core::locks::{Rank, Ranked, RankedGuard};
 use crate::core::mailbox::Mailbox;
 use crate::core::outgoing::{Outgoing, Peers};
 use crate::core::own_files::OwnFiles;
+use crate::core::quota_alarm::{self, QuotaAlarm};
 use crate::core::unreachable::unreachable_members;
-use crate::quota::quota_alarm::{self, QuotaAlarm};
 
 /// Where the result of a proposal, a linearizable read, a renewal or a transfer of leadership is sent.
 #[derive(Debug)]

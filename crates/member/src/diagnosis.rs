@@ -1,6 +1,7 @@
 //! What a member tells `kvorumctl why` and the console.
 //!
 //! - [`diagnostics`] describes this member, and [`role_risks`] the roles about which a mixed cluster may disagree.
+//! - [`space_use`] estimates what fills the database.
 //! - [`metrics_page`] reads the gauges of `/metrics`.
 //! - [`reports`] collects the reports of all members.
 
@@ -8,3 +9,4 @@ pub mod diagnostics;
 pub mod metrics_page;
 pub mod reports;
 pub mod role_risks;
+pub(crate) mod space_use;

@@ -9,15 +9,14 @@
 //! 2. [`storage`] commits to the database, copies it, and keeps the member's other files.
 //! 3. [`integrity`] detects corruption and data loss.
 //! 4. [`archive`] writes the continuous backup.
-//! 5. [`space`] compacts and defragments.
-//! 6. [`diagnosis`] collects the reports for `kvorumctl why`.
-//! 7. [`reclaim`] makes room before the quota or the memory runs out.
-//! 8. [`replication`] connects raft with the other members, and transfers snapshots.
-//! 9. [`monitors`] watch memory, disk and other resources.
-//! 10. [`recovery`] handles lost files and quorum loss.
-//! 11. [`housekeeping`] publishes the member, and runs periodic checks.
+//! 5. [`diagnosis`] collects the reports for `kvorumctl why`.
+//! 6. [`space`] compacts and defragments, and makes room before the quota or the memory runs out.
+//! 7. [`replication`] connects raft with the other members, and transfers snapshots.
+//! 8. [`monitors`] watch memory, disk and other resources.
+//! 9. [`recovery`] handles lost files and quorum loss.
+//! 10. [`housekeeping`] publishes the member, and runs periodic checks.
 //!
-//! Below the core are the rules of the [`quota`], the [`limits`], and the [`process`].
+//! Below the core are the [`limits`] and the [`process`].
 
 #![allow(rustdoc::private_intra_doc_links, reason = "the modules are documented for people who change them")]
 
@@ -30,8 +29,6 @@ pub mod integrity;
 pub mod limits;
 pub mod monitors;
 pub mod process;
-pub mod quota;
-pub mod reclaim;
 pub mod recovery;
 pub mod replication;
 pub mod space;

@@ -27,9 +27,8 @@ use prost::Message as _;
 use crate::core::Core;
 use crate::core::outages::Outage;
 use crate::diagnosis::diagnostics::{self, ANSWER_TIME_MAX, NoAnswer};
-use crate::diagnosis::role_risks;
+use crate::diagnosis::{role_risks, space_use};
 use crate::integrity::repair;
-use crate::space::quota_recovery;
 
 /// How long a member may take to send its report before the other members are asked to relay the request.
 const RELAY_DELAY: Duration = Duration::from_millis(300);
@@ -55,7 +54,7 @@ struct RelayRequest {
 pub async fn own(core: &Core) -> MemberReport {
     let mut activity = diagnostics::activity(core, &ActivityRequest::default()).await;
     let (largest_prefixes, history_size) =
-        tokio::join!(quota_recovery::largest_prefixes(core), quota_recovery::history_size(core));
+        tokio::join!(space_use::largest_prefixes(core), space_use::history_size(core));
     let position = position(core).await;
     let (leader, leaderless_milliseconds) = core.status.leader_or_time_without(core.now());
     activity.leader = MemberId::to_wire(leader);

@@ -12,8 +12,8 @@ use super::files_in_memory::MemoryDirectories;
 use crate::core::Core;
 use crate::monitors::outlook::MEASURING_INTERVAL;
 use crate::process::allocator;
-use crate::reclaim;
 use crate::space::defragmentation::Defragmentation;
+use crate::space::reclaim;
 
 /// The longest pause between two measurements, which also bring the metrics up to date.
 const PAUSE_MAX: Duration = Duration::from_secs(1);

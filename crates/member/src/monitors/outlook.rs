@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 
 use crate::core::Core;
-use crate::quota::reclaim_state::LiveData;
+use crate::core::reclaim_state::LiveData;
 use crate::replication::peer_bridge::PeerBridge;
 
 /// How often the observer looks for incidents.

@@ -1,4 +1,4 @@
-//! Disarms this member's NOSPACE alarm once there is enough space again, and finds out which keys use the most space.
+//! Disarms this member's NOSPACE alarm once there is enough space again, and names the largest prefixes until then.
 //!
 //! The member also disarms the NOSPACE alarm of a member that has left the cluster. It never disarms the alarm of
 //! another current member, or a CORRUPT alarm. Disarming goes through the log, like `alarm disarm`, so members that run
@@ -9,27 +9,14 @@ use std::time::Duration;
 
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
-use kvorum_api::kvorumpb::{HistorySize, PrefixShare, reserve};
-use kvorum_store::{PrefixUse, SpaceUse};
-use kvorum_telemetry::outlook::reserves;
+use kvorum_api::kvorumpb::PrefixShare;
 
 use crate::core::Core;
-use crate::quota::quota_alarm::{alarm_request, own_alarm};
+use crate::core::quota_alarm::{alarm_request, disarming_limit, has_spare_index_memory, own_alarm};
+use crate::diagnosis::space_use::largest_prefixes;
 
 /// How often the free space is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The alarm is disarmed below this percentage of the quota. The margin keeps it from being raised again at once.
-const DISARM_BELOW_PERCENT: u64 = 90;
-
-/// How long the search for the largest prefixes may take.
-const PREFIXES_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// The size of the history is estimated from this many records, for a standard error below 1.6 % of the store.
-const HISTORY_GRAINS: u64 = 1_024;
-
-/// How long that estimate may take. It needs milliseconds, unless the disk or a large entry holds it up.
-const HISTORY_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// Checks the alarms and the free space every second, until the task is dropped.
 pub async fn run(core: &Arc<Core>) {
@@ -100,63 +87,12 @@ async fn disarm_orphaned(core: &Core) {
 
 /// Whether this member has enough room to disarm its alarm.
 fn has_space_and_memory(core: &Core, refused_bytes: u64) -> bool {
-    has_room(core.quota_use_bytes(), refused_bytes, core.quota_bytes()) && has_memory(core)
-}
-
-fn has_memory(core: &Core) -> bool {
-    has_room(core.budget.lasting_index_bytes(), 0, Some(core.budget.index_max()))
+    has_room(core.quota_use_bytes(), refused_bytes, core.quota_bytes()) && has_spare_index_memory(&core.budget)
 }
 
 /// Whether there is enough space that the refused request would not raise the alarm again at once.
 fn has_room(in_use_bytes: u64, refused_bytes: u64, quota_bytes: Option<u64>) -> bool {
     quota_bytes.is_none_or(|quota| in_use_bytes.saturating_add(refused_bytes) < disarming_limit(quota))
-}
-
-/// The use of the quota, or of the index's memory, below which the alarm ends.
-pub fn disarming_limit(limit_bytes: u64) -> u64 {
-    (u128::from(limit_bytes) * u128::from(DISARM_BELOW_PERCENT) / 100) as u64
-}
-
-/// What a compaction to the current revision would free, for `kvorumctl why`.
-pub async fn history_size(core: &Core) -> Option<HistorySize> {
-    let reader = core.reader.clone();
-    let estimate = tokio::task::spawn_blocking(move || reader.reclaimable(reader.record_bytes() / HISTORY_GRAINS));
-    let freed = tokio::time::timeout(HISTORY_TIME_MAX, estimate).await.ok()?.ok()?.ok()?.total();
-    Some(HistorySize { database_bytes: freed.database_bytes, index_bytes: freed.index_bytes })
-}
-
-/// The largest key prefixes, for `kvorumctl why`. Empty unless a quarter of the quota is used, the member warns that
-/// the quota may run out, or an alarm is active.
-///
-/// The shares are those of the database. They do not tell which keys fill the index, so a full index has none. The
-/// list is also empty if leases and users take more than half of the database.
-pub async fn largest_prefixes(core: &Core) -> Vec<PrefixShare> {
-    let is_low = (core.records.outlook.measured.lock().reserves.iter())
-        .any(|one| one.kind() == reserve::Kind::Quota && reserves::severity(one).is_some());
-    let is_large = core.quota_bytes().is_some_and(|quota| core.backend.in_use_bytes() >= quota / 4);
-    if !has_memory(core) || (!is_low && !is_large && core.reader.alarms().is_empty()) {
-        return Vec::new();
-    }
-
-    // The thread fails only during shutdown. A report must not wait for a large entry, which holds the index.
-    let reader = core.reader.clone();
-    let finding = tokio::time::timeout(PREFIXES_TIME_MAX, tokio::task::spawn_blocking(move || reader.space_use()));
-    let Ok(Ok(used)) = finding.await else { return Vec::new() };
-    shares(&used, core.backend.in_use_bytes())
-}
-
-fn shares(keys: &SpaceUse, in_use_bytes: u64) -> Vec<PrefixShare> {
-    if keys.total_bytes < in_use_bytes / 2 {
-        return Vec::new();
-    }
-
-    // The keys' total can exceed the database's size in use, because it includes writes that are not committed yet.
-    let all_bytes = keys.total_bytes.max(in_use_bytes).max(1);
-    let percent = |part: &PrefixUse| u32::try_from(part.bytes.saturating_mul(100) / all_bytes).unwrap_or(100);
-    keys.largest
-        .iter()
-        .map(|part| PrefixShare { prefix: part.prefix.to_vec().into(), percent: percent(part) })
-        .collect()
 }
 
 /// Keeps the largest prefixes for `Status`, and logs them once for each alarm.

@@ -6,6 +6,8 @@
 
 use kvorum_store::{Freed, Reclaimable};
 
+use crate::core::reclaim_state::Resource;
+
 /// History is dropped ahead of need when it is this many times larger than the free room.
 const HISTORY_PER_FREE_MAX: i128 = 3;
 
@@ -25,15 +27,6 @@ pub struct Room {
     pub used_bytes: u64,
     /// Whether writes wait, or are refused, until `used_bytes` is below the limit.
     pub blocks_writes: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub enum Resource {
-    /// Kvorum's quota, which counts records.
-    Records,
-    /// etcd's quota, which counts pages. Its pages take this many times the size of the records in them.
-    Pages(f64),
-    IndexMemory,
 }
 
 impl Room {

@@ -1,11 +1,9 @@
-//! What the tasks in `reclaim` share with each other, and with the writes that wait for room.
+//! What the tasks in `space::reclaim` share with each other, and with the writes that wait for room.
 
 use std::sync::Arc;
 
 use kvorum_store::Reclaimable;
 use parking_lot::Mutex;
-
-use crate::quota::reclaim_plan::Resource;
 
 #[derive(Default)]
 pub struct ReclaimState {
@@ -28,6 +26,15 @@ pub struct LiveData {
 pub struct PeerLimit {
     pub resource: Resource,
     pub quota_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Resource {
+    /// Kvorum's quota, which counts records.
+    Records,
+    /// etcd's quota, which counts pages. Its pages take this many times the size of the records in them.
+    Pages(f64),
+    IndexMemory,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -15,9 +15,9 @@ use kvorum_peer::etcd_space::{self, EtcdSpace};
 use kvorum_store::Member;
 
 use crate::core::Core;
+use crate::core::reclaim_state::{PeerLimit, Resource};
 use crate::diagnosis::diagnostics::{self, ANSWER_TIME_MAX, NoAnswer};
-use crate::quota::reclaim_plan::{Resource, Room};
-use crate::quota::reclaim_state::PeerLimit;
+use crate::space::reclaim_plan::Room;
 
 /// How often etcd is asked while keys change.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -17,13 +17,12 @@ use kvorum_telemetry::unix_now;
 
 use crate::core::Core;
 use crate::core::archive_tap::LAG_MAX;
+use crate::core::quota_alarm::{disarming_limit, own_alarm};
+use crate::core::reclaim_state::{EstimateInputs, LiveData, Resource};
 use crate::diagnosis::reports;
 use crate::limits::MEMORY_CHECK_INTERVAL;
-use crate::quota::quota_alarm::own_alarm;
-use crate::quota::reclaim_plan::{self, Resource, Room};
-use crate::quota::reclaim_state::{EstimateInputs, LiveData};
 use crate::space::defragmentation::Defragmentation;
-use crate::space::quota_recovery::disarming_limit;
+use crate::space::reclaim_plan::{self, Room};
 
 /// A database file below this size is not defragmented automatically.
 const SHRUNK_BYTES_MIN: u64 = 32 << 20;

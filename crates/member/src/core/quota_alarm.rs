@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kvorum_admission::Budget;
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest};
@@ -12,10 +13,13 @@ use kvorum_store::Membership;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::quota::reclaim_state::ReclaimState;
+use crate::core::reclaim_state::ReclaimState;
 
 /// If an alarm that this member has proposed is not active after this time, the proposal counts as lost.
 const RAISING_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// The alarm is disarmed below this percentage of the quota. The margin keeps it from being raised again at once.
+const DISARM_BELOW_PERCENT: u64 = 90;
 
 /// Member ids are hashes of 64 bits. An alarm for a lower id, such as 0 or 123, was activated by hand.
 const HASHED_ID_MIN: u64 = 1 << 32;
@@ -155,6 +159,16 @@ pub fn alarm_request(member_id: MemberId, action: AlarmAction) -> InternalRaftRe
 
 pub fn own_alarm(member_id: MemberId) -> AlarmMember {
     AlarmMember { member_id: member_id.0, alarm: AlarmType::Nospace as i32 }
+}
+
+/// The use of the quota, or of the index's memory, below which the alarm ends.
+pub fn disarming_limit(limit_bytes: u64) -> u64 {
+    (u128::from(limit_bytes) * u128::from(DISARM_BELOW_PERCENT) / 100) as u64
+}
+
+/// Whether the index leaves enough of its memory free that the alarm may end.
+pub fn has_spare_index_memory(budget: &Budget) -> bool {
+    budget.lasting_index_bytes() < disarming_limit(budget.index_max())
 }
 
 #[cfg(test)]
