@@ -9,13 +9,14 @@
 //!   locks.
 //!
 //! Connection threads wait only for raft's lock, so no disk delays them. The log thread writes the log, the raft thread
-//! advances raft's clock, and a message from a peer is handled on the thread that reads it. `driving` has these steps,
-//! and `delivery` passes their results on. `kvorum_replica` decides what becomes of a request.
+//! advances raft's clock, and a message from a peer is handled on the thread that reads it. [`threads`] has the loops,
+//! [`driving`] their steps, and [`delivery`] passes the results on. `kvorum_replica` decides what becomes of a request.
 //!
-//! The other modules are state that the core holds. [`outgoing`] keeps raft's messages in order, and
-//! [`unreachable`](mod@unreachable) lists the members without a connection. [`archive_tap`] collects the changes of
-//! applied entries, which `archive_clock` dates. [`own_files`] notices that open files were deleted or moved, and
-//! [`fatal`] lists the errors that stop a member.
+//! The other modules are state that the core holds. [`outgoing`] keeps raft's messages in order, [`peer_links`] knows
+//! the connections, and [`unreachable`](mod@unreachable) lists the members without one. [`quota`] judges whether a
+//! write fits, and [`quota_alarm`] and [`reclaim_state`] serve the tasks that make room. [`archive_tap`] collects the
+//! changes of applied entries, which [`archive_clock`] dates. [`own_files`] notices that open files were deleted or
+//! moved, and [`fatal`] lists the errors that stop a member.
 
 pub(crate) mod archive_clock;
 pub mod archive_tap;
@@ -34,12 +35,17 @@ pub mod outgoing;
 pub mod own_files;
 #[cfg(debug_assertions)]
 pub mod panic_points;
+mod peer_links;
+mod quota;
 pub(crate) mod quota_alarm;
 pub mod raft_status;
 pub(crate) mod reclaim_state;
 pub mod task_waits;
+mod threads;
 pub mod turns;
 pub mod unreachable;
+
+pub use threads::{run_apply_thread, run_log_thread, run_raft_thread};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,8 +66,6 @@ use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_config::{ClusterConfig, FeatureGates, RequestsConfig, StoreConfig};
 use kvorum_disk::Wal;
 use kvorum_node::RequestIds;
-use kvorum_peer::PeerRelease;
-use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::requests::{self, Proposal};
 use kvorum_replica::{Machine, Outcome, Raft, Renewed, SharedReplica};
 use kvorum_store::{Caller, Header, Reader, RequestKind};
@@ -83,10 +87,11 @@ use turns::LivenessCounters;
 use crate::core::archive_tap::ArchiveTap;
 use crate::core::locks::{Rank, Ranked, RankedGuard};
 use crate::core::mailbox::Mailbox;
-use crate::core::outgoing::{Outgoing, Peers};
+use crate::core::outgoing::Outgoing;
 use crate::core::own_files::OwnFiles;
+use crate::core::peer_links::{PeerLinks, Peers};
+use crate::core::quota::Quota;
 use crate::core::quota_alarm::{self, QuotaAlarm};
-use crate::core::unreachable::unreachable_members;
 
 /// Where the result of a proposal, a linearizable read, a renewal or a transfer of leadership is sent.
 #[derive(Debug)]
@@ -181,9 +186,11 @@ pub struct Core {
     /// The state that raft and the state machine share, such as lease timers and waiting proposals. Using it needs
     /// neither raft's lock nor the machine's.
     pub shared: SharedReplica<Waiter>,
+    pub peers: PeerLinks,
     outgoing: Outgoing,
-    mailboxes: Vec<Arc<Mailbox>>,
-    clock: Clock,
+    /// One for each connection thread.
+    pub mailboxes: Vec<Arc<Mailbox>>,
+    pub clock: Clock,
     pub status: RaftStatus,
     pub backend: BackendProgress,
     pub files: OwnFiles,
@@ -211,23 +218,41 @@ pub struct Records {
 
 /// The member's locks, in the order in which they are taken.
 pub struct Locks {
-    log: Ranked<Wal>,
+    pub log: Ranked<Wal>,
     /// Held while the backend commits, and while the database is replaced.
     pub commits: Ranked<()>,
     /// Held by the thread that applies entries.
     applying: Ranked<()>,
-    machine: Ranked<Machine<Waiter>>,
+    /// The store's writer. Locking it may wait for as long as a large entry takes to apply.
+    pub machine: Ranked<Machine<Waiter>>,
     raft: Ranked<Raft<Waiter>>,
 }
 
 /// The start time, the average fsync time, and the signals that the raft, log and apply threads sleep on.
-struct Clock {
+pub struct Clock {
     started: Instant,
     sync_microseconds: AtomicU64,
     /// The raft thread sleeps on this until the next tick or a stop.
     tick: Signal,
     write_wanted: Signal,
     apply_wanted: Signal,
+}
+
+impl Clock {
+    /// Converts `moment` to the clock of [`Core::now`] without rounding, as the [`Timeline`] needs it.
+    pub fn exact_time(&self, moment: Instant) -> ExactTime {
+        ExactTime::since_start(moment.saturating_duration_since(self.started))
+    }
+
+    /// Converts `moment` to the clock of [`Core::now`], rounded up so that a deadline never expires early.
+    pub fn deadline_at(&self, moment: Instant) -> MemberTime {
+        self.exact_time(moment).rounded_up()
+    }
+
+    /// Average duration of recent log fsyncs.
+    pub(crate) fn sync_time(&self) -> Duration {
+        Duration::from_micros(self.sync_microseconds.load(Ordering::Relaxed))
+    }
 }
 
 /// A flag that a thread can wait for.
@@ -275,6 +300,7 @@ impl Core {
         let schedule = CommitSchedule::new(config.store.backend_batch_interval, batch_limit);
         let backend = BackendProgress::new(schedule, raft.database_backlog_bytes_max());
         let budget = Arc::new(Budget::new(config.store.memory_plan(), store_memory(&reader, 0), workers));
+        let peers = PeerLinks::new(config.member_id);
         Self {
             config,
             reader,
@@ -294,6 +320,7 @@ impl Core {
                 raft: Ranked::new(Rank::Raft, raft),
             },
             shared,
+            peers,
             outgoing: Outgoing::default(),
             mailboxes: (0..workers).map(|_| Arc::default()).collect(),
             clock: Clock {
@@ -322,17 +349,7 @@ impl Core {
 
     /// The time since the core was created, rounded down to milliseconds. Raft and the lease timers use this clock.
     pub fn now(&self) -> MemberTime {
-        self.exact_time(Instant::now()).rounded_down()
-    }
-
-    /// Converts `moment` to the clock of [`Self::now`] without rounding, as the [`Timeline`] needs it.
-    pub fn exact_time(&self, moment: Instant) -> ExactTime {
-        ExactTime::since_start(moment.saturating_duration_since(self.clock.started))
-    }
-
-    /// Converts `moment` to the clock of [`Self::now`], rounded up so that a deadline never expires early.
-    pub fn deadline_at(&self, moment: Instant) -> MemberTime {
-        self.exact_time(moment).rounded_up()
+        self.clock.exact_time(Instant::now()).rounded_down()
     }
 
     pub fn header(&self, revision: i64) -> Header {
@@ -340,7 +357,7 @@ impl Core {
             cluster_id: self.config.cluster_id,
             member_id: self.config.member_id.0,
             revision,
-            raft_term: self.term().0,
+            raft_term: self.status.term().0,
         }
     }
 
@@ -350,7 +367,7 @@ impl Core {
             cluster_id: self.config.cluster_id,
             member_id: self.config.member_id.0,
             revision,
-            raft_term: self.term().0,
+            raft_term: self.status.term().0,
         })
     }
 
@@ -359,16 +376,8 @@ impl Core {
         self.response_header(self.reader.revision())
     }
 
-    pub fn term(&self) -> Term {
-        self.status.term()
-    }
-
     pub fn leader(&self) -> Option<MemberId> {
         self.status.leader()
-    }
-
-    pub fn mailbox(&self, worker: usize) -> &Arc<Mailbox> {
-        &self.mailboxes[worker]
     }
 
     /// The number of connection threads. It stays the same if the memory limit or the number of cores changes.
@@ -381,19 +390,9 @@ impl Core {
         self.locks.raft.lock()
     }
 
-    /// Locks the store's writer. This may wait for as long as a large entry takes to apply.
-    pub fn machine(&self) -> RankedGuard<'_, Machine<Waiter>> {
-        self.locks.machine.lock()
-    }
-
     /// Counts failed requests for the diagnosis.
     pub fn count_failures(&self, error: &'static str, caller: failures::Caller, count: u64) {
         self.records.activity.failures.lock().add(self.now(), error, caller, count);
-    }
-
-    /// Locks the store's writer without waiting; `None` if another thread holds the lock.
-    pub fn idle_machine(&self) -> Option<RankedGuard<'_, Machine<Waiter>>> {
-        self.locks.machine.try_lock()
     }
 
     /// Assigns an id to a request and encodes it. The request belongs to no user, so it gets no permissions.
@@ -401,17 +400,8 @@ impl Core {
         requests::encode_with_id(&self.ids, Caller::NOBODY, request)
     }
 
-    pub fn log(&self) -> RankedGuard<'_, Wal> {
-        self.locks.log.lock()
-    }
-
-    /// Locks the write-ahead log without waiting; `None` if another thread holds the lock.
-    pub fn idle_log(&self) -> Option<RankedGuard<'_, Wal>> {
-        self.locks.log.lock_if(false)
-    }
-
     /// The error with which new proposals are refused while the member is stopping or has lost its files.
-    pub fn refusal(&self) -> Option<EtcdError> {
+    fn refusal(&self) -> Option<EtcdError> {
         self.is_stopping().then_some(EtcdError::Stopped).or(self.files.are_lost().then_some(EtcdError::NoLeader))
     }
 
@@ -422,159 +412,28 @@ impl Core {
         self.audit.as_ref().and_then(Audit::refusal).or_else(|| self.refusal())
     }
 
-    /// Why this member cannot take writes, although it may have a leader and serve reads.
-    pub fn stuck(&self) -> Option<String> {
-        self.lost_files_text()
-            .or_else(|| self.damage_text().map(str::to_owned))
-            .or_else(|| self.raft().stuck().map(|stuck| stuck.to_string()))
-    }
-
-    /// The message that this member has withdrawn because its database is damaged; `None` if it has not. The message
-    /// names no path, so any client may see it.
-    pub fn damage_text(&self) -> Option<&'static str> {
-        self.lifecycle.damage().map(|_| outages::Outage::DamagedDatabase.text())
-    }
-
-    /// The message that this member's files were deleted or moved; `None` if they are intact. The message names no
-    /// path, so any client may see it.
-    pub fn lost_files_text(&self) -> Option<String> {
-        let text = "its files are no longer in its data directory; do not stop it, save its data with `kvorumctl \
-            snapshot save --own-copy`, and see `kvorumctl why`";
-        self.files.are_lost().then(|| text.to_owned())
-    }
-
-    /// Whether `cost` more bytes fit below the quota, judging by the bytes in use, and the index may grow. A request
-    /// without cost always fits, since deletes are the way out of a full store.
-    pub fn has_room(&self, cost: u64) -> bool {
-        let fits = |quota| self.quota_use_bytes().saturating_add(cost) < quota;
-        cost == 0 || (self.quota_bytes().is_none_or(fits) && !self.is_index_full())
-    }
-
-    /// The quota in effect: `--quota-backend-bytes`, or [less](Self::memory_quota_bytes).
     #[inline]
-    pub fn quota_bytes(&self) -> Option<u64> {
-        self.memory_quota_bytes().or(self.config.store.quota_backend_bytes)
-    }
-
-    /// The records that fit into memory, if the database is in a tmpfs and they are fewer than its quota allows.
-    #[inline]
-    pub fn memory_quota_bytes(&self) -> Option<u64> {
-        let file_bytes_max = self.budget.database_file_max()?;
-        let records_per_byte = self.backend.total_bytes().max(1) as f64 / self.backend.file_bytes().max(1) as f64;
-        let bytes = ((file_bytes_max as f64 * records_per_byte.min(1.0)) as u64).max(1);
-        self.config.store.quota_backend_bytes.is_none_or(|quota| bytes < quota).then_some(bytes)
-    }
-
-    /// How much further files in the data directory may take of the memory; `u64::MAX` if that is on a disk.
-    pub fn memory_for_files(&self) -> u64 {
-        let file_bytes_max = self.budget.database_file_max();
-        file_bytes_max.map_or(u64::MAX, |bytes| bytes.saturating_sub(self.backend.file_bytes()))
-    }
-
-    /// The quota as Status and the metrics show it.
-    pub fn reported_quota(&self) -> i64 {
-        self.memory_quota_bytes().map_or_else(|| self.config.store.reported_quota(), u64::cast_signed)
-    }
-
-    /// What the archive's buffer may take of the memory for keys and calls.
-    pub fn archive_buffer_bytes(&self) -> u64 {
-        self.archive.as_ref().map_or(0, |archive| archive.tail.bytes_max() as u64)
+    pub fn quota(&self) -> Quota<'_> {
+        Quota { config: &self.config.store, budget: &self.budget, backend: &self.backend, reader: &self.reader }
     }
 
     /// The size of the store. That may wait for the index's lock.
-    pub fn store_memory(&self) -> StoreMemory {
+    pub(crate) fn store_memory(&self) -> StoreMemory {
         store_memory(&self.reader, self.backend.file_bytes())
-    }
-
-    /// What counts towards the quota. With `--auto-reclaim`, deleted keys that linger are left out as in
-    /// [`Self::is_index_full`]. They take about as much space as memory.
-    pub fn quota_use_bytes(&self) -> u64 {
-        let is_excused = self.config.store.auto_reclaim && self.is_all_compacted();
-        self.backend.in_use_bytes().saturating_sub(if is_excused { self.budget.lingering_bytes() } else { 0 })
-    }
-
-    pub fn is_all_compacted(&self) -> bool {
-        self.reader.compact_revision() == self.reader.revision()
-    }
-
-    /// Whether the index has used up its memory.
-    ///
-    /// A compaction keeps the deletions of its own revision, and no later compaction is possible before the next write.
-    /// So deleted keys that linger for this reason do not keep that write out.
-    pub fn is_index_full(&self) -> bool {
-        let bytes_max = self.budget.index_max();
-        self.budget.index_bytes() >= bytes_max
-            && (self.budget.lasting_index_bytes() >= bytes_max || !self.is_all_compacted())
-    }
-
-    /// Whether users and roles must not grow. They count towards the index, but a few always fit, so that an operator
-    /// can give somebody the right to clean up.
-    pub fn is_auth_full(&self) -> bool {
-        self.is_index_full() && self.reader.auth().memory_bytes() >= self.budget.plan().floor()
     }
 
     /// Connects the member to its peers. Called once, before its threads start.
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
-        self.update_learner_status(&self.machine());
-        assert!(self.outgoing.set_peers(peers), "peers are set once");
+        self.update_learner_status(&self.locks.machine.lock());
+        self.peers.set(peers);
     }
 
     /// Updates the cached flag that says whether this member is a learner. The argument proves that the caller holds
     /// the machine's lock, so that an older membership never overwrites a newer one.
-    pub fn update_learner_status(&self, _: &Machine<Waiter>) {
+    pub(crate) fn update_learner_status(&self, _: &Machine<Waiter>) {
         let membership = self.reader.members();
         let learner = membership.members.get(&self.config.member_id).is_some_and(|member| member.is_learner);
         self.status.set_learner(learner);
-    }
-
-    /// Lists the members without a working connection to this one, with their addresses, for log lines.
-    pub fn unreachable_members(&self) -> Option<String> {
-        let is_reachable = |id| id == self.config.member_id || self.peer_up_milliseconds(id).is_some();
-        unreachable_members(&self.reader.members(), is_reachable)
-    }
-
-    /// How this member refuses clients that it cannot serve. The only voter has nobody to send them to.
-    pub fn refusal_of_clients(&self) -> outages::ClientTreatment {
-        if self.status.is_alone() { outages::ClientTreatment::Error } else { outages::ClientTreatment::LookDead }
-    }
-
-    /// Says what keeps this member from having a leader.
-    pub fn reason_for_no_leader(&self) -> String {
-        match self.unreachable_members() {
-            Some(members) => format!("waiting for a leader: no connection to {members}"),
-            None => "waiting for a leader: all members are connected, but none is elected yet".to_owned(),
-        }
-    }
-
-    pub fn peer_up_milliseconds(&self, member_id: MemberId) -> Option<u64> {
-        self.outgoing.peers()?.up_milliseconds(member_id)
-    }
-
-    pub fn peer_metrics(&self) -> Vec<Arc<PeerMetrics>> {
-        self.outgoing.peers().map(|peers| peers.metrics()).unwrap_or_default()
-    }
-
-    /// Whether any peer last identified itself as etcd, which expects this member to hash every compaction.
-    pub fn has_etcd_peer(&self) -> bool {
-        self.outgoing.peers().is_some_and(|peers| peers.has_etcd_peer())
-    }
-
-    /// The bytes of unapplied writes that the leader has memory for from this member, if it has said so.
-    pub fn leader_write_bytes_max(&self) -> Option<usize> {
-        self.outgoing.peers()?.write_bytes_max(self.leader()?)
-    }
-
-    /// The sizes of index that the other connected voters can hold, as far as they have said so.
-    pub fn voters_index_limits(&self) -> Vec<u64> {
-        let Some(peers) = self.outgoing.peers() else { return Vec::new() };
-        let membership = self.reader.members();
-        let connected = membership.voters().filter(|voter| peers.up_milliseconds(voter.id).is_some());
-        connected.filter_map(|voter| peers.index_bytes_max(voter.id)).collect()
-    }
-
-    /// The peer whose release calls for the most caution; `None` without peers.
-    pub fn oldest_peer(&self) -> Option<(PeerRelease, MemberId)> {
-        self.outgoing.peers()?.oldest_peer()
     }
 
     /// The error for a proposal that has timed out and may still be applied. As in etcd, the error says whether the
@@ -586,7 +445,7 @@ impl Core {
             return EtcdError::TimeoutDueToLeaderFail;
         }
 
-        let Some(peers) = self.outgoing.peers() else { return EtcdError::Timeout };
+        let Some(peers) = self.peers.get() else { return EtcdError::Timeout };
         let up_since = |id| peers.up_milliseconds(id).is_some_and(|up| Duration::from_millis(up) >= self.now() - began);
         let connected = match self.leader() {
             None => true,
@@ -689,12 +548,12 @@ impl Core {
 
     /// Builds the proposal for an encoded request and its id. Its deadline is one request timeout from now.
     pub fn proposal(&self, (id, data): (u64, Bytes), waiter: Waiter) -> Proposal<Waiter> {
-        Proposal { id, data, deadline: self.deadline_at(Instant::now() + self.config.request_timeout), waiter }
+        Proposal { id, data, deadline: self.clock.deadline_at(Instant::now() + self.config.request_timeout), waiter }
     }
 
     /// Records which client the current task works for, so that the audit file can attribute the request to that
     /// client.
-    pub fn record_requester(&self, request_id: u64) {
+    pub(crate) fn record_requester(&self, request_id: u64) {
         if let Some(audit) = &self.audit
             && let Some(requester) = Requester::current()
         {
@@ -705,17 +564,6 @@ impl Core {
     /// Proposes a request that the member makes itself, such as an alarm or an automatic compaction. Does not wait.
     pub fn propose_own(&self, request: InternalRaftRequest, waiter: Waiter) {
         self.propose_all(&mut vec![self.proposal(self.encode_with_id(request), waiter)]);
-    }
-
-    /// Estimates the number of records in the database, as the total for the progress of long tasks: one record for
-    /// each key, and one for each revision since the last compaction.
-    pub fn estimated_records(&self) -> u64 {
-        self.reader.statistics().keys + self.reader.kept_revisions()
-    }
-
-    /// Average duration of recent log fsyncs.
-    pub fn sync_time(&self) -> Duration {
-        Duration::from_micros(self.clock.sync_microseconds.load(Ordering::Relaxed))
     }
 
     /// Builds the request that raises the NOSPACE alarm for this member. Also records that the member asked for the
@@ -740,7 +588,7 @@ impl Core {
         }
 
         let Some(leader) = leader else {
-            let unreachable = self.unreachable_members();
+            let unreachable = self.peers.unreachable(&self.reader.members());
             return tracing::warn!(
                 for_why = false,
                 term = term.0,
@@ -759,7 +607,7 @@ impl Core {
 
     /// Begins or ends the isolation of a member that has lost its files, or was removed. An isolated member sends and
     /// handles no raft messages, and reports that it has no leader.
-    pub fn isolate(&self, is_isolated: bool) {
+    pub(crate) fn isolate(&self, is_isolated: bool) {
         self.status.set_isolated(is_isolated);
         self.status.record_leader_change(self.now());
     }

@@ -203,7 +203,11 @@ impl Housekeeping {
                 Err(error) => {
                     failures.report(|repeated| {
                         let has_leader = self.core.leader().is_some();
-                        let error = if has_leader { error.to_string() } else { self.core.reason_for_no_leader() };
+                        let error = if has_leader {
+                            error.to_string()
+                        } else {
+                            self.core.peers.reason_for_no_leader(&self.core.reader.members())
+                        };
                         tracing::warn!(
                             for_why = false,
                             error,

@@ -117,6 +117,12 @@ impl Reader {
         self.shared.gaps.read().count(self.compact_revision().max(0), self.revision())
     }
 
+    /// Estimates the number of records in the database, as the total for the progress of long tasks: one record for
+    /// each key, and one for each revision since the last compaction.
+    pub fn estimated_records(&self) -> u64 {
+        self.statistics().keys + self.kept_revisions()
+    }
+
     /// The revision of the latest compaction; -1 if the store was never compacted.
     pub fn compact_revision(&self) -> i64 {
         self.shared.compact_revision()

@@ -53,7 +53,7 @@ impl Destination {
     /// Gives the member its archiver. Must be called before the first entry is applied.
     pub fn attach(self, core: &Arc<Core>, backend: &Arc<LmdbBackend>, log_folder: PathBuf, origin: Option<OriginMark>) {
         let tap = core.archive.as_ref().expect("a member with an archive has a tap");
-        core.machine().writer().record_changes();
+        core.locks.machine.lock().writer().record_changes();
 
         let Self { location, mut objects, cipher, retention } = self;
         let archive = location.to_string();
@@ -148,7 +148,7 @@ impl Member for ArchivedMember {
             self.core.upgrade().filter(|core| !replay_check::is_unconfirmed(core) && !self_check::is_pending(core))?;
         // A restored cluster begins its timeline after its revision jump, because a timeline has no gaps.
         let has_served = self.reader.members().has_served();
-        (has_served && core.leader() == Some(core.config.member_id)).then(|| core.term())
+        (has_served && core.leader() == Some(core.config.member_id)).then(|| core.status.term())
     }
 
     fn read_index(&self) -> BoxFuture<'_, Option<LogIndex>> {
@@ -187,7 +187,7 @@ impl Member for ArchivedMember {
                 0 => 0,
                 _ => peer.probes.clock_behind_milliseconds.value(),
             };
-            self.clock.compare(core.peer_metrics().iter().map(behind).collect());
+            self.clock.compare(core.peers.metrics().iter().map(behind).collect());
         }
         self.clock.now()
     }

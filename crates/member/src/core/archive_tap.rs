@@ -43,6 +43,11 @@ impl ArchiveTap {
         TAIL_BYTES_DEFAULT.min(8 * memory.write_stage())
     }
 
+    /// What the buffer may take of the memory for keys and calls.
+    pub fn buffer_bytes(&self) -> u64 {
+        self.tail.bytes_max() as u64
+    }
+
     /// Adds the changes of applied entries to the tail, the in-memory buffer from which the archive is written.
     /// `fingerprints` has the checksum of each entry in `changes`.
     ///

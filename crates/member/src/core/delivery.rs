@@ -164,7 +164,7 @@ impl Core {
             output.granted_ttls.iter().for_each(|ttl| self.metrics.lease_ttl_total.observe(*ttl as f64));
             self.metrics.lease_revoked_total.add(output.revoked_leases);
         }
-        if let (true, Some(peers)) = (output.membership_changed, self.outgoing.peers()) {
+        if let (true, Some(peers)) = (output.membership_changed, self.peers.get()) {
             peers.membership_changed();
         }
 
@@ -173,7 +173,7 @@ impl Core {
             if alarm.alarm() == AlarmType::Nospace && alarm.member_id == self.config.member_id.0 {
                 tracing::warn!(
                     for_why = false,
-                    "quota-size-bytes" = self.quota_bytes(),
+                    "quota-size-bytes" = self.quota().bytes(),
                     error = EtcdError::NoSpace.text(),
                     "message exceeded backend quota; raising alarm"
                 );
@@ -218,7 +218,7 @@ impl Core {
     /// Sends raft's queued messages and snapshots to the peers. A member that is isolated, because its files were
     /// deleted or moved, drops the messages.
     pub(super) fn send(&self, output: &mut RaftOutput<Waiter>) {
-        let Some(peers) = self.outgoing.peers() else { return };
+        let Some(peers) = self.peers.get() else { return };
         self.outgoing.flush(|messages| {
             if !self.status.is_isolated() {
                 peers.send(messages);

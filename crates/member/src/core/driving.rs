@@ -1,4 +1,4 @@
-//! The threads that drive the member: they step raft, write the log and apply entries.
+//! The steps that drive the member: they advance raft, write the log and apply entries.
 //!
 //! Raft's lock is never held while an entry is applied. The log thread and the thread for peers apply entries
 //! themselves if the entries are few and fast, and no other thread uses the store. The apply thread applies the rest.
@@ -10,29 +10,24 @@ use kvorum_admission::parameters::SMALL_HOLDING_BYTES;
 use kvorum_api::{EtcdError, MemberId, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_base::golang::duration_text;
-use kvorum_base::repeats::{NEVER_OMITTED, RepeatLimit};
+use kvorum_base::repeats::NEVER_OMITTED;
 use kvorum_disk::Wal;
 use kvorum_node::DataLoss;
 use kvorum_replica::durable::{Appended, Synced, Write};
 use kvorum_replica::requests::Proposal;
 use kvorum_replica::{ApplyBudget, InDoubt, Raft, RaftOutput};
-use kvorum_telemetry::outlook::pauses::BEAT;
 use kvorum_telemetry::slow_requests::ApplyTiming;
 use kvorum_telemetry::timeline::Stage;
 use kvorum_telemetry::unix_now;
 
 use super::commit_schedule::{self, AppliedWork};
 use super::delivery::Outputs;
-use super::turns::CountedThread;
 use super::{Core, Waiter};
 use crate::core::fatal::Fatal;
 use crate::limits::UNCOMMITTED_BYTES_MAX;
 
-/// How long the log thread and the apply thread sleep if nothing wakes them.
-const IDLE_TIME: Duration = Duration::from_secs(1);
-
 /// The most entries that a thread applies before it delivers their replies.
-const ENTRIES_APPLIED_MAX: usize = 1_000;
+pub(super) const ENTRIES_APPLIED_MAX: usize = 1_000;
 
 /// With cores to spare, the threads of the log and of the peers leave all but this many entries to the apply thread.
 /// A small batch is answered sooner without waking that thread.
@@ -70,7 +65,7 @@ impl Core {
 
     /// Passes messages from a peer to raft, in order. If a message shows that a member has lost data, returns the
     /// sender of that message and the loss.
-    pub fn receive(&self, messages: Vec<raftpb::Message>) -> Option<(MemberId, DataLoss)> {
+    pub(crate) fn receive(&self, messages: Vec<raftpb::Message>) -> Option<(MemberId, DataLoss)> {
         if self.is_stopping() {
             return None;
         }
@@ -96,7 +91,7 @@ impl Core {
     }
 
     /// What a thread with other duties applies itself.
-    fn inline_budget(&self) -> ApplyBudget {
+    pub(super) fn inline_budget(&self) -> ApplyBudget {
         let has_spare_cores = self.mailboxes.len() > FEW_CONNECTION_THREADS;
         ApplyBudget::Inline(if has_spare_cores { ENTRIES_APPLIED_INLINE_MAX } else { ENTRIES_APPLIED_MAX })
     }
@@ -108,7 +103,7 @@ impl Core {
 
     /// Runs `act` on raft, applies committed entries within `budget`, and delivers the results. Entries beyond the
     /// budget, or all if there is no budget, are left to the apply thread.
-    fn drive(
+    pub(super) fn drive(
         &self,
         budget: Option<ApplyBudget>,
         act: impl FnOnce(&mut Raft<Waiter>, MemberTime, &mut RaftOutput<Waiter>),
@@ -140,7 +135,7 @@ impl Core {
             return Ok(false);
         }
 
-        let moment = self.exact_time(Instant::now());
+        let moment = self.clock.exact_time(Instant::now());
         let now = moment.rounded_down();
         raft.record_database_backlog(self.backend.backlog_bytes());
         raft.step(now, &self.shared, output, |raft, output| act(raft, now, output))?;
@@ -166,40 +161,10 @@ impl Core {
             self.clock.write_wanted.set();
         }
         self.send(output);
-        if let (Some(wanted), Some(peers)) = (wanted_entries, self.outgoing.peers()) {
+        if let (Some(wanted), Some(peers)) = (wanted_entries, self.peers.get()) {
             peers.fetch_entries(wanted);
         }
         Ok(output.machine_has_work)
-    }
-
-    /// Advances raft's clock.
-    fn tick(&self) {
-        self.backend.record_tick(self.reader.applied_index());
-        let root = (self.reader.auth_generation() != 0).then(|| self.reader.auth().revision());
-        self.with_raft(|raft, now, output| {
-            self.withdraw(raft, |waiter| matches!(waiter, Waiter::Channel(sender) if sender.is_closed()), output);
-            raft.record_database_commit(self.backend.running_commit());
-            // `now` is rounded down. Subtract a millisecond, or a lease that was renewed late in a millisecond could
-            // expire a fraction of a millisecond too early.
-            raft.handle_tick(now - Duration::from_millis(1), &self.shared, root, output);
-            self.publish_left_behind(raft.is_left_behind());
-        });
-    }
-
-    /// Tells the watch streams whether this member's disk is stalled while the cluster goes on without it. Logs each
-    /// change.
-    fn publish_left_behind(&self, is_left_behind: bool) {
-        if !self.status.set_left_behind(is_left_behind) {
-            return;
-        }
-        if is_left_behind {
-            tracing::warn!(
-                "ending watches and waiting lock calls, because this member's disk is stalled and the cluster goes on \
-                 without it; check the disk"
-            );
-        } else {
-            tracing::info!("serving watches again");
-        }
     }
 
     /// Applies committed entries within `budget`. Returns whether work is left for which the apply thread must be
@@ -221,7 +186,7 @@ impl Core {
     }
 
     /// Lets the proposals and entries continue that have waited for the database's backlog. A commit has just taken it.
-    pub fn resume_after_backlog(&self) {
+    pub(crate) fn resume_after_backlog(&self) {
         self.with_raft(|_, _, _| {});
         self.clock.apply_wanted.set();
     }
@@ -268,7 +233,7 @@ impl Core {
         if let Some(archive) = &self.archive {
             archive.record(machine.writer().take_changes(), &fingerprints);
         }
-        let moment = self.exact_time(Instant::now());
+        let moment = self.clock.exact_time(Instant::now());
         self.records.timeline.record(moment, &[(Stage::Applied, self.reader.applied_index())]);
         self.authenticator.record_applied(now, &self.reader, std::mem::take(&mut output.tokens));
         if output.membership_changed {
@@ -292,8 +257,8 @@ impl Core {
         drop(machine);
 
         // Commit promptly near the quota, because the quota is checked against the database's size at the last commit.
-        is_urgent |=
-            !self.has_room(2 * UNCOMMITTED_BYTES_MAX) || self.backend.is_snapshot_due(self.reader.applied_index());
+        is_urgent |= !self.quota().has_room(2 * UNCOMMITTED_BYTES_MAX)
+            || self.backend.is_snapshot_due(self.reader.applied_index());
         let work = AppliedWork { bytes: bytes as u64, time: timing.last() - began, operations, is_urgent };
         self.backend.record_applied(timing.last(), work);
         timing.log_slow(moment, &self.records.timeline);
@@ -304,17 +269,9 @@ impl Core {
         Ok(())
     }
 
-    /// Runs the apply thread: applies long-running entries, and those that other threads left.
-    pub fn run_apply_thread(&self) {
-        while !self.is_stopping() {
-            self.clock.apply_wanted.wait(IDLE_TIME);
-            self.drive(Some(ApplyBudget::Entries(ENTRIES_APPLIED_MAX)), |_, _, _| {});
-        }
-    }
-
     /// Writes and syncs what raft wants persisted. Then applies committed entries within `budget`, and delivers the
     /// replies.
-    pub fn write_round(&self, budget: ApplyBudget) {
+    pub(crate) fn write_round(&self, budget: ApplyBudget) {
         let _guard = self.guard();
         let mut log = self.locks.log.lock();
         if !self.may_write_log() {
@@ -335,7 +292,7 @@ impl Core {
         }
     }
 
-    fn may_write_log(&self) -> bool {
+    pub(super) fn may_write_log(&self) -> bool {
         self.lifecycle.failure().is_none() && !self.files.are_lost()
     }
 
@@ -351,7 +308,7 @@ impl Core {
             let append = match write {
                 Write::Append(append) => append,
                 Write::Install(install) => {
-                    let peers = self.outgoing.peers().ok_or(Fatal::SnapshotTooEarly)?;
+                    let peers = self.peers.get().ok_or(Fatal::SnapshotTooEarly)?;
                     self.metrics.snapshot_apply_in_progress_total.set(1);
                     let installed = peers.install_snapshot(log, install);
                     self.metrics.snapshot_apply_in_progress_total.set(0);
@@ -372,7 +329,7 @@ impl Core {
             self.record_sync(took);
             self.records.outlook.record_sync(took, unix_now);
         }
-        if let (true, Some(peers)) = (synced.has_installed(), self.outgoing.peers()) {
+        if let (true, Some(peers)) = (synced.has_installed(), self.peers.get()) {
             peers.snapshot_installed()?;
         }
         Ok(Some(synced))
@@ -400,7 +357,7 @@ impl Core {
 
     /// Runs raft, the log and the store on the calling thread until nothing is left to do, or an entry waits for a
     /// commit of the database. Used during a start, before the other threads run, and during shutdown.
-    pub fn run_until_idle(&self) {
+    pub(crate) fn run_until_idle(&self) {
         loop {
             self.write_round(ApplyBudget::All);
             let has_writes = self.raft().has_writes();
@@ -408,94 +365,6 @@ impl Core {
                 return;
             }
         }
-    }
-
-    /// Runs the raft thread, which is raft's clock. It never waits for the disk or the store.
-    pub fn run_raft_thread(&self) {
-        let mut next_tick = Instant::now() + self.config.cluster.heartbeat_interval;
-        while !self.is_stopping() {
-            #[cfg(debug_assertions)]
-            self.panic_points.strike(crate::core::panic_points::PanicPoint::RaftThread);
-            self.sleep_and_note_pause(next_tick);
-            let late = Instant::now().checked_duration_since(next_tick);
-            let Some(late) = late else { continue };
-            self.record_late_heartbeats(late);
-            next_tick = (next_tick + self.config.cluster.heartbeat_interval).max(Instant::now());
-            self.tick();
-            self.records.turns.count(CountedThread::Raft);
-        }
-    }
-
-    /// Sleeps towards `until`, for at most `BEAT` (200 ms). If the thread wakes at least that much too late, records
-    /// that the process was paused. Only the sleep is timed, because a tick may also be late from waiting for a lock.
-    fn sleep_and_note_pause(&self, until: Instant) {
-        let asleep = Instant::now();
-        let time = until.saturating_duration_since(asleep).min(BEAT);
-        self.clock.tick.wait(time);
-        let overslept = asleep.elapsed().saturating_sub(time);
-        if overslept >= BEAT {
-            self.records.outlook.record_pause(unix_now(), overslept, self.config.cluster.election_timeout);
-        }
-    }
-
-    /// Counts and logs heartbeats that were sent more than one interval late: followers may start an election.
-    fn record_late_heartbeats(&self, late: Duration) {
-        static LIMIT: RepeatLimit = RepeatLimit::per_minute(10);
-        let interval = self.config.cluster.heartbeat_interval;
-        if late <= interval || self.status.is_alone() || self.leader() != Some(self.config.member_id) {
-            return;
-        }
-
-        let followers = self.reader.members().members.len() - 1;
-        self.metrics.heartbeat_send_failures_total.add(followers as u64);
-        LIMIT.report(|repeated| {
-            tracing::warn!(
-                for_why = false,
-                "heartbeat-interval" = duration_text(interval).as_str(),
-                "expected-duration" = duration_text(2 * interval).as_str(),
-                "exceeded-duration" = duration_text(late - interval).as_str(),
-                explanation = "Kvorum's heartbeats do not wait for the disk: the machine is overloaded, or the process \
-                               was stopped",
-                repeated,
-                "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"
-            );
-        });
-    }
-
-    /// Runs the log thread. Entries that arrive during one fsync are written together, and share the next fsync.
-    pub fn run_log_thread(&self) {
-        while !self.is_stopping() {
-            self.clock.write_wanted.wait(IDLE_TIME);
-            #[cfg(debug_assertions)]
-            self.panic_points.strike(crate::core::panic_points::PanicPoint::LogThread);
-            self.write_round(self.inline_budget());
-        }
-        self.finish_log();
-    }
-
-    /// Ends the log thread during a stop: completes the accepted proposals as far as possible, and fails the other
-    /// requests.
-    fn finish_log(&self) {
-        self.raft().refuse_proposals();
-        self.run_until_idle();
-
-        // Write the last hard state, if the log does not have it yet.
-        let mut log = self.locks.log.lock();
-        let last = self.locks.raft.lock().take_last_write();
-        if let Some(append) = last.filter(|_| self.may_write_log()) {
-            let written = append.append(&mut log).and_then(|appended| appended.sync(&mut log));
-            if let Err(error) = written {
-                self.fail(Fatal::Log(error).to_string());
-            }
-        }
-        drop(log);
-
-        // Wait for any thread that is applying entries, so that their proposals get their real outcome instead of an
-        // error.
-        drop(self.locks.applying.lock());
-        let mut outputs = Outputs::default();
-        self.raft().stop(&self.shared, &mut outputs.raft);
-        self.deliver(outputs);
     }
 
     pub(super) fn refuse_read(&self, waiter: Waiter) {

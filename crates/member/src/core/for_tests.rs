@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Core;
+use super::{Core, Locks};
 
 /// The most CPU time that any thread has spent while holding each of these locks.
 pub struct LongestHolds {
@@ -10,11 +10,13 @@ pub struct LongestHolds {
     pub machine: Duration,
 }
 
-impl Core {
+impl Locks {
     pub fn longest_holds(&self) -> LongestHolds {
-        LongestHolds { raft: self.locks.raft.held_longest(), machine: self.locks.machine.held_longest() }
+        LongestHolds { raft: self.raft.held_longest(), machine: self.machine.held_longest() }
     }
+}
 
+impl Core {
     /// Keeps the member from applying entries until the result is called.
     pub fn pause_applying(&self) -> impl FnOnce() {
         let applying = self.locks.applying.lock();

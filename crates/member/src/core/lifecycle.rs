@@ -8,7 +8,7 @@ use kvorum_cluster::verdict::Divergence;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, watch};
 
-use super::outages::Outages;
+use super::outages::{Outage, Outages};
 
 /// How long a stop waits for the calls that have asked for time with `delay_stop`.
 const CLEANUP_TIME_MAX: Duration = Duration::from_secs(2);
@@ -123,6 +123,12 @@ impl Lifecycle {
     /// The damage because of which the member has withdrawn, with the path of its database.
     pub fn damage(&self) -> Option<&str> {
         self.damage.get().map(String::as_str)
+    }
+
+    /// The message that this member has withdrawn because its database is damaged; `None` if it has not. The message
+    /// names no path, so any client may see it.
+    pub fn damage_text(&self) -> Option<&'static str> {
+        self.damage().map(|_| Outage::DamagedDatabase.text())
     }
 
     /// Asks the program to stop the member and to start it again. The binary `kvorum` does; `embed` leaves that to its

@@ -105,6 +105,14 @@ impl OwnFiles {
         self.loss.lock().clone()
     }
 
+    /// The message that this member's files were deleted or moved; `None` if they are intact. The message names no
+    /// path, so any client may see it.
+    pub fn loss_text(&self) -> Option<String> {
+        let text = "its files are no longer in its data directory; do not stop it, save its data with `kvorumctl \
+            snapshot save --own-copy`, and see `kvorumctl why`";
+        self.are_lost().then(|| text.to_owned())
+    }
+
     /// Clears the recorded loss, after all files are back at their paths.
     pub fn forget_loss(&self) {
         let mut loss = self.loss.lock();

@@ -11,6 +11,8 @@ use kvorum_peer::metrics::RecentEvents;
 use kvorum_replica::failover::LeaderContact;
 use tokio::sync::watch;
 
+use super::outages::ClientTreatment;
+
 /// Why a running member can complete no write and no linearizable read, although other members may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detachment {
@@ -163,6 +165,11 @@ impl RaftStatus {
 
     pub fn is_alone(&self) -> bool {
         self.is_alone.load(Ordering::Relaxed)
+    }
+
+    /// How this member refuses clients that it cannot serve. The only voter has nobody to send them to.
+    pub(crate) fn refusal_of_clients(&self) -> ClientTreatment {
+        if self.is_alone() { ClientTreatment::Error } else { ClientTreatment::LookDead }
     }
 
     /// Whether this member is a learner, which has no vote.

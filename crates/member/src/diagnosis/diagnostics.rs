@@ -59,7 +59,7 @@ pub async fn activity(core: &Core, request: &ActivityRequest) -> MemberActivity 
         applied_index: core.reader.applied_index().0,
         db_size: signed(core.backend.total_bytes()),
         db_size_in_use: signed(core.backend.in_use_bytes()),
-        db_size_quota: core.reported_quota(),
+        db_size_quota: core.quota().reported(),
         uptime_seconds: core.now().as_millis() / 1000,
         watchers: u64::try_from(core.publisher.statistics().watchers).unwrap_or(0),
         leases: core.reader.lease_count() as u64,
@@ -94,7 +94,7 @@ pub async fn watch_condition(core: &Core) {
         let condition = core.records.readings.since_oldest(&reading);
         let outlook = &core.records.outlook;
         let now = unix_now();
-        outlook.record_condition(now, READING_INTERVAL, &condition, core.sync_time());
+        outlook.record_condition(now, READING_INTERVAL, &condition, core.clock.sync_time());
         outlook.record_processors(now, &condition);
         let tolerated =
             round_trips::tolerated(core.config.cluster.heartbeat_interval, core.config.cluster.election_timeout);
@@ -117,7 +117,7 @@ fn read_counters(core: &Core) -> Reading {
         &core.metrics,
         core.authenticator.passwords.work_done(),
         core.status.elections(),
-        core.peer_metrics().iter().map(|peer| peer.sent_bytes.value() + peer.received_bytes.value()).sum(),
+        core.peers.metrics().iter().map(|peer| peer.sent_bytes.value() + peer.received_bytes.value()).sum(),
     )
 }
 
@@ -144,7 +144,7 @@ fn links(core: &Core) -> Vec<Link> {
         round_trip_microseconds: peer.probes.round_trip().map_or(0, |time| time.as_micros() as u64),
         clock_behind_milliseconds: peer.probes.clock_behind_milliseconds.value(),
     };
-    core.peer_metrics().iter().map(link).collect()
+    core.peers.metrics().iter().map(link).collect()
 }
 
 /// The slowest requests that this member has answered.

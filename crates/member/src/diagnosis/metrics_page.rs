@@ -22,7 +22,7 @@ fn labels(core: &Core) -> Labels {
         server_id: to_hex(core.config.member_id),
         cluster_version: core.reader.cluster_version().map(|version| major_minor(&version)),
         feature_gates: core.config.feature_gates.listed().collect(),
-        peers: core.peer_metrics(),
+        peers: core.peers.metrics(),
         alarms: core.reader.alarms().iter().map(alarm_labels).collect(),
         outlook: core.records.outlook.report(unix_now()),
         holding_address: waiting_address.and(core.budget.holding_address()),
@@ -44,7 +44,7 @@ fn refresh(core: &Core, metrics: &Metrics) {
     metrics.db_total_size_bytes.set(gauge(core.backend.total_bytes()));
     metrics.db_total_size_in_use_bytes.set(gauge(core.backend.in_use_bytes()));
     metrics.database_damaged.set(i64::from(core.lifecycle.damage().is_some()));
-    metrics.quota_backend_bytes.set(core.reported_quota());
+    metrics.quota_backend_bytes.set(core.quota().reported());
     metrics.current_revision.set(core.reader.revision());
     core.archive.iter().for_each(|archive| archive.refresh_metrics(metrics));
     metrics.auth_revision.set(gauge(core.reader.auth().revision()));

@@ -78,7 +78,7 @@ pub async fn own(core: &Core) -> MemberReport {
         cluster_id: core.config.cluster_id,
         activity: Some(activity),
         slow_requests: considered_requests(&recent_slow_requests),
-        term: core.term().0,
+        term: core.status.term().0,
         members: core.reader.members().members.values().map(listed).collect(),
         leaderless_milliseconds,
         leader_transfers: core.status.transfers.count_within(period).into(),
@@ -103,7 +103,7 @@ pub async fn own(core: &Core) -> MemberReport {
         compact_revision: core.reader.compact_revision().max(0),
         has_auto_compaction: core.config.store.has_auto_compaction(),
         reclaims_history: core.config.store.auto_reclaim,
-        recent_sync_microseconds: u64::try_from(core.sync_time().as_micros()).unwrap_or(u64::MAX),
+        recent_sync_microseconds: u64::try_from(core.clock.sync_time().as_micros()).unwrap_or(u64::MAX),
         auth_revision: auth_revision(core),
         is_not_serving: core.lifecycle.outages.first().is_some_and(|outage| outage != Outage::DamagedDatabase),
         is_forced: core.config.cluster.force_new_cluster,
@@ -139,7 +139,7 @@ pub async fn own(core: &Core) -> MemberReport {
         ..MemberReport::default()
     };
 
-    core.peer_metrics().iter().for_each(|peer| add_contact(&mut report, peer));
+    core.peers.metrics().iter().for_each(|peer| add_contact(&mut report, peer));
     join_all(report.contact_failures.iter_mut().map(|failure| add_resolved(core, failure))).await;
     core.records.activity.fill_watchers(&mut report);
     role_risks::fill(core, &mut report);
@@ -160,7 +160,7 @@ pub async fn of_other_leader(core: &Core, dialer: &Dialer) -> Option<MemberRepor
 /// entry, so this returns `None` if the lock stays busy.
 async fn position(core: &Core) -> Option<Position> {
     for _ in 0..POSITION_ATTEMPTS_MAX {
-        if let Some(_machine) = core.idle_machine() {
+        if let Some(_machine) = core.locks.machine.try_lock() {
             return Some(Position { index: core.reader.applied_index().0, revision: core.reader.revision() });
         }
         tokio::time::sleep(Duration::from_millis(1)).await;

@@ -14,12 +14,12 @@ const REPORTED_ROLES_MAX: usize = 20;
 
 /// Whether a peer may apply grants otherwise than this member.
 pub fn may_be_mixed(core: &Core) -> bool {
-    core.oldest_peer().is_some_and(|(release, _)| release != PeerRelease::Recent)
+    core.peers.oldest().is_some_and(|(release, _)| release != PeerRelease::Recent)
 }
 
 /// Why a grant is refused, if a peer might keep a right that this member would remove.
 pub fn refusal(core: &Core, grant: &AuthRoleGrantPermissionRequest) -> Option<String> {
-    let (release, peer) = core.oldest_peer()?;
+    let (release, peer) = core.peers.oldest()?;
     let auth = core.reader.auth();
     let runs = match release {
         PeerRelease::Older if auth.is_ambiguous(grant) || auth.narrows_large_role(grant) => "runs",
@@ -39,7 +39,7 @@ pub fn fill(core: &Core, report: &mut MemberReport) {
     if !may_be_mixed(core) {
         return;
     }
-    report.has_older_peer = core.oldest_peer().is_some_and(|(release, _)| release == PeerRelease::Older);
+    report.has_older_peer = core.peers.oldest().is_some_and(|(release, _)| release == PeerRelease::Older);
     report.roles_at_risk = core.reader.auth().roles_at_risk().collect();
     report.roles_at_risk.sort_by_key(|role| !role.was_narrowed);
     report.roles_at_risk.truncate(REPORTED_ROLES_MAX);

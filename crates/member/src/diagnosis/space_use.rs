@@ -34,7 +34,7 @@ pub async fn history_size(core: &Core) -> Option<HistorySize> {
 pub async fn largest_prefixes(core: &Core) -> Vec<PrefixShare> {
     let is_low = (core.records.outlook.measured.lock().reserves.iter())
         .any(|one| one.kind() == reserve::Kind::Quota && reserves::severity(one).is_some());
-    let is_large = core.quota_bytes().is_some_and(|quota| core.backend.in_use_bytes() >= quota / 4);
+    let is_large = core.quota().bytes().is_some_and(|quota| core.backend.in_use_bytes() >= quota / 4);
     if !has_spare_index_memory(&core.budget) || (!is_low && !is_large && core.reader.alarms().is_empty()) {
         return Vec::new();
     }

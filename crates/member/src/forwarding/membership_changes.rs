@@ -30,7 +30,7 @@ pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Me
             tracing::warn!(for_why = false, error = %error.text(), member = %member, "rejecting member add request");
         })?;
     }
-    let learners_max = core.machine().writer().config().learners_max;
+    let learners_max = core.locks.machine.lock().writer().config().learners_max;
     let members = configure(core, reconfiguration::add_change(&member, learners_max)).await?;
     Ok((member, members))
 }
@@ -163,7 +163,7 @@ async fn catch_up(core: &Core) {
 }
 
 fn connections(core: &Core) -> Connections<impl Fn(MemberId) -> Option<u64>> {
-    Connections { own_id: core.config.member_id, up_milliseconds: |id| core.peer_up_milliseconds(id) }
+    Connections { own_id: core.config.member_id, up_milliseconds: |id| core.peers.up_milliseconds(id) }
 }
 
 /// Proposes a configuration change and waits until it is applied. Returns the members afterwards.
@@ -262,7 +262,7 @@ pub fn transfer_leadership_before_stop(core: &Core) {
         return;
     }
     let membership = core.reader.members();
-    if !membership.voters().any(|member| member.id != own && core.peer_up_milliseconds(member.id).is_some()) {
+    if !membership.voters().any(|member| member.id != own && core.peers.up_milliseconds(member.id).is_some()) {
         return;
     }
 

@@ -51,7 +51,7 @@ pub fn watch(core: &Core, backend: &LmdbBackend) {
         if !core.lifecycle.sleep(CHECK_INTERVAL) {
             return;
         }
-        core.lifecycle.outages.begin(Outage::DamagedDatabase, core.refusal_of_clients());
+        core.lifecycle.outages.begin(Outage::DamagedDatabase, core.status.refusal_of_clients());
         if logged.elapsed() >= REMINDER_INTERVAL {
             logged = Instant::now();
             log_damage(core);
@@ -65,7 +65,7 @@ pub(super) fn withdraw_if_damaged(core: &Core) -> bool {
         && core.lifecycle.damage().is_none()
     {
         core.lifecycle.record_damage(damage.to_string());
-        core.lifecycle.outages.begin(Outage::DamagedDatabase, core.refusal_of_clients());
+        core.lifecycle.outages.begin(Outage::DamagedDatabase, core.status.refusal_of_clients());
         log_damage(core);
     }
     core.lifecycle.damage().is_some()

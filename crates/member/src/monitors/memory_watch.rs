@@ -70,13 +70,16 @@ fn measure(core: &Core, plan: MemoryPlan, directories: &MemoryDirectories, buffe
         store,
         connections,
         stream_bytes: core.budget.stream_bytes() as u64,
-        withheld_bytes: core.archive_buffer_bytes(),
+        withheld_bytes: core.archive.as_ref().map_or(0, |archive| archive.buffer_bytes()),
         anonymous_bytes: anonymous.unwrap_or(0),
         socket_bytes: connections * SOCKET_BYTES + buffer_bytes.unwrap_or(0),
         files,
         peers: PeerLimits {
-            leader_log_window: core.leader_write_bytes_max(),
-            voters_index_max: PeerLimits::smallest_index(core.voters_index_limits(), store.index_bytes),
+            leader_log_window: core.leader().and_then(|leader| core.peers.write_bytes_max(leader)),
+            voters_index_max: PeerLimits::smallest_index(
+                core.peers.voters_index_limits(&core.reader.members()),
+                store.index_bytes,
+            ),
         },
     }
 }
@@ -96,7 +99,7 @@ fn update_budget(
     budget.update(plan, &measured);
     core.quota_alarm.room_measured.notify_waiters();
 
-    if stranded_bytes > plan.floor() && core.is_index_full() {
+    if stranded_bytes > plan.floor() && core.quota().is_index_full() {
         warnings.report(|repeated| {
             tracing::warn!(
                 repeated,

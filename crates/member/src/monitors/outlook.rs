@@ -187,7 +187,7 @@ impl Observer {
             _ => committing.map(|time| (time, "a commit of the database did not complete")),
         };
 
-        let unreachable = leaderless.and_then(|_| core.unreachable_members());
+        let unreachable = leaderless.and_then(|_| core.peers.unreachable(&core.reader.members()));
         let reason = unreachable.map_or(String::new(), |members| format!("it did not reach {members}"));
         let mut incidents = self.files.records.incidents.lock();
         incidents.observe(incident::Kind::NoLeader, now, leaderless.map(|time| (before(now, time), &*reason)));
@@ -244,7 +244,7 @@ impl Observer {
             member_id: peer.member_id,
             matched_index: peer.matched,
             needs_database: peer.in_snapshot,
-            is_connected: core.peer_up_milliseconds(peer.member_id).is_some(),
+            is_connected: core.peers.up_milliseconds(peer.member_id).is_some(),
         };
         let followers: Vec<Follower> =
             progress.iter().filter(|peer| peer.member_id != core.config.member_id).map(follower).collect();
@@ -288,7 +288,7 @@ impl Observer {
         let of_database = self.database_reserves(&measured.reserves);
         measured.reserves.extend(of_database.into_iter().chain(self.client_reserves()).chain(self.memory_reserves()));
         measured.reserves.extend(self.core.archive.iter().map(|archive| archive.reserve()));
-        let database = self.core.quota_bytes().map(|quota_bytes| BoundedDatabase {
+        let database = self.core.quota().bytes().map(|quota_bytes| BoundedDatabase {
             disk: DATA_DISK,
             file_bytes: self.core.backend.file_bytes(),
             quota_bytes,
@@ -321,13 +321,13 @@ impl Observer {
 
     fn database_reserves(&self, measured: &[Reserve]) -> Vec<Reserve> {
         let sizes = &self.core.backend;
-        let quota = self.core.quota_bytes();
+        let quota = self.core.quota().bytes();
         let database = self.backend.generation();
         let file = |name, limit| reserve(Kind::DatabaseFile, name, sizes.file_bytes(), limit);
         let mut all = vec![file("address space", database.map_bytes())];
         all.extend(getrlimit(Resource::Fsize).current.map(|limit| file("ulimit -f", limit)));
         all.extend(quota.map(|quota| Reserve {
-            detail: self.core.memory_quota_bytes().map_or("", |_| reserves::LIMITED_BY_MEMORY).to_owned(),
+            detail: self.core.quota().memory_bytes().map_or("", |_| reserves::LIMITED_BY_MEMORY).to_owned(),
             ..reserve(Kind::Quota, reserves::QUOTA, self.lasting_data().database_bytes, quota)
         }));
 
@@ -423,7 +423,7 @@ fn record_refusals(core: &Core, kind: incident::Kind, count: u64, errors: &[&str
 
 fn describe_former_leader(core: &Core, id: MemberId) -> String {
     let name = core.reader.members().members.get(&id).map_or_else(|| to_hex(id), |member| words::plain(&member.name));
-    let peers = core.peer_metrics();
+    let peers = core.peers.metrics();
     match peers.iter().find(|peer| peer.member_id == id).and_then(|peer| peer.streams.failure()) {
         Some((_, failure)) => format!("{name} led before, and could not be reached ({failure})"),
         None => format!("{name} led before"),

@@ -55,7 +55,7 @@ pub fn watch(core: &Core) {
 }
 
 fn check(core: &Core) -> Result<Paths, LostPath> {
-    Ok(core.files.check()?.max(core.files.check_log(&core.log())?))
+    Ok(core.files.check()?.max(core.files.check_log(&core.locks.log.lock())?))
 }
 
 /// The state of a member that is paused because its files are lost.
@@ -69,7 +69,7 @@ struct Pause {
 
 impl Pause {
     fn begin(core: &Core, loss: &LostPath) -> Self {
-        core.lifecycle.outages.begin(Outage::LostFiles, core.refusal_of_clients());
+        core.lifecycle.outages.begin(Outage::LostFiles, core.status.refusal_of_clients());
         log_loss(loss);
         membership_changes::transfer_leadership_before_stop(core);
         core.isolate(true);

@@ -29,7 +29,7 @@ pub async fn run(core: &Core) {
 
     while let Some(revision) = core.reader.gaps().last_end().filter(|end| *end > core.reader.compact_revision()) {
         // A downgrade ends with etcd on these data.
-        let is_etcd_near = core.has_etcd_peer() || core.reader.members().downgrade.enabled;
+        let is_etcd_near = core.peers.has_etcd() || core.reader.members().downgrade.enabled;
         if is_etcd_near && core.leader().is_some() {
             tracing::info!(revision, "compacting the history from before the restore, because etcd knows no gaps");
             let compaction = Some(CompactionRequest { revision, physical: false });

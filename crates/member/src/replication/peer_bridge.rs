@@ -42,7 +42,7 @@ use tokio::sync::oneshot;
 use crate::core::Core;
 use crate::core::fatal::Fatal;
 use crate::core::outages::{ClientTreatment, Outage};
-use crate::core::outgoing::Peers;
+use crate::core::peer_links::Peers;
 use crate::diagnosis::reports;
 use crate::forwarding::leases;
 use crate::forwarding::membership_changes;
@@ -449,7 +449,8 @@ impl PeerEvents for PeerBridge {
 
     fn own_index_bytes_max(&self) -> Option<u64> {
         let core = self.core.upgrade()?;
-        Some(core.budget.planned_index_max().saturating_sub(core.archive_buffer_bytes()))
+        let archive_bytes = core.archive.as_ref().map_or(0, |archive| archive.buffer_bytes());
+        Some(core.budget.planned_index_max().saturating_sub(archive_bytes))
     }
 
     fn is_making_room(&self) -> bool {
@@ -523,7 +524,7 @@ impl PeerEvents for PeerBridge {
     }
 
     fn term(&self) -> Term {
-        self.core.upgrade().map(|core| core.term()).unwrap_or_default()
+        self.core.upgrade().map(|core| core.status.term()).unwrap_or_default()
     }
 
     fn snapshot_sent(&self, member_id: MemberId, ok: bool) {
@@ -644,14 +645,14 @@ impl PeerAnswers for PeerBridge {
                 return Err(HashRefusal::ChecksItself);
             }
             let unconfirmed = replay_check::is_unconfirmed(&core).then_some(replay_check::UNCONFIRMED_TEXT);
-            if let Some(text) = core.damage_text().or(unconfirmed) {
+            if let Some(text) = core.lifecycle.damage_text().or(unconfirmed) {
                 return Err(HashRefusal::Other(text.to_owned()));
             }
 
             let hashing = Arc::clone(&core);
             let hash = move |is_wanted: &dyn Fn() -> bool| {
                 if of_compaction {
-                    hashing.machine().writer().check_compaction_hash(revision)?;
+                    hashing.locks.machine.lock().writer().check_compaction_hash(revision)?;
                 }
                 hashing.reader.hash_kv_while(revision, is_wanted)
             };

@@ -165,7 +165,7 @@ impl Snapshots {
         // Switch the store in memory, and reset what was derived from the old store: lease timers, watches and logins.
         let mut retired = None;
         let file = {
-            let mut machine = core.machine();
+            let mut machine = core.locks.machine.lock();
             let switch = || {
                 retired = Some(activate());
                 Ok(())
@@ -243,7 +243,7 @@ struct CopyReader {
 
 impl Read for CopyReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.core.upgrade().is_none_or(|core| core.term() != self.term) {
+        if self.core.upgrade().is_none_or(|core| core.status.term() != self.term) {
             return Err(io::Error::other("the leader has changed"));
         }
 

@@ -44,7 +44,7 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 /// folder on the database's disk.
 pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_limit: usize, pause: Duration) {
     let batch_limit = batch_limit.div_ceil(STEPS_PER_BATCH);
-    let is_urgent = || core.is_index_full() || core.quota_alarm.reclaiming.try_lock().is_err();
+    let is_urgent = || core.quota().is_index_full() || core.quota_alarm.reclaiming.try_lock().is_err();
     let pause = || pause / STEPS_PER_BATCH as u32 / if is_urgent() { HURRY } else { 1 };
 
     loop {
@@ -70,7 +70,7 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
             }
 
             let step_began = Instant::now();
-            let mut machine = core.machine();
+            let mut machine = core.locks.machine.lock();
             let step = machine.writer().compaction_step(batch_limit);
             let (done, total) = machine.writer().compaction_progress();
             drop(machine);
@@ -79,7 +79,7 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
                 let took = step_began.elapsed();
                 core.backend.record_applied(step_began, AppliedWork { is_urgent: true, ..AppliedWork::default() });
                 core.metrics.compaction_pause_milliseconds.observe(took.as_secs_f64() * 1_000.0);
-                core.records.timeline.record_background(core.exact_time(Instant::now()), took, || {
+                core.records.timeline.record_background(core.clock.exact_time(Instant::now()), took, || {
                     "a compaction held the store".to_owned()
                 });
             }
@@ -96,7 +96,7 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
                 // The compaction to `target` is done, and only a later compaction is blocked by readers. Leave the
                 // later compaction to the next pass of the outer loop, so that the callers who wait for `target` get
                 // their answer.
-                Ok(CompactionStep::Blocked) if core.machine().writer().finished_compaction() >= Some(target) => break,
+                Ok(CompactionStep::Blocked) if finished_compaction(core) >= Some(target) => break,
                 Ok(CompactionStep::Blocked) => {
                     // Begin the task anew, so that the wait for readers is not reported as a stalled compaction.
                     task = Some(core.records.tasks.begin(TaskKind::Compacting));
@@ -105,10 +105,10 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
                     let limits = core.config.requests.copy_limits;
                     let growth = growth.get_or_insert_with(|| Growth::from_now(backend, folder, limits));
                     std::thread::sleep(READER_CHECK_INTERVAL);
-                    core.machine().writer().record_wait(READER_CHECK_INTERVAL);
+                    core.locks.machine.lock().writer().record_wait(READER_CHECK_INTERVAL);
 
-                    if growth.shortage().is_some() || core.is_index_full() {
-                        core.machine().writer().end_waits();
+                    if growth.shortage().is_some() || core.quota().is_index_full() {
+                        core.locks.machine.lock().writer().end_waits();
                     }
                     continue;
                 }
@@ -127,7 +127,7 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
                     return;
                 }
                 pauses += 1;
-                if core.machine().writer().pending_operations() <= COMPACTION_BACKLOG_OPERATIONS_MAX {
+                if core.locks.machine.lock().writer().pending_operations() <= COMPACTION_BACKLOG_OPERATIONS_MAX {
                     break;
                 }
                 core.backend.request_commit();
@@ -145,7 +145,7 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
             core.metrics.compaction_total_milliseconds.observe(milliseconds);
             let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
             core.metrics.compaction_last.set(i64::try_from(now).unwrap_or(0));
-            let finished = core.machine().writer().finished_compaction();
+            let finished = finished_compaction(core);
             tracing::info!(
                 compact_revision = finished,
                 took_milliseconds = milliseconds,
@@ -156,6 +156,10 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
     }
 }
 
+fn finished_compaction(core: &Core) -> Option<i64> {
+    core.locks.machine.lock().writer().finished_compaction()
+}
+
 /// Computes the hash of the store with which some compactions begin, for the corruption check.
 ///
 /// No lock is held while the backend is read, so pages that are not in memory delay no other thread. Like a
@@ -163,8 +167,8 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
 fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) {
     // A large store hashes only some compactions, unless a peer runs etcd. A leader that runs etcd would ask for a
     // missing hash again and again, and each request would read all data.
-    let hashes_all = core.has_etcd_peer();
-    let mut machine = core.machine();
+    let hashes_all = core.peers.has_etcd();
+    let mut machine = core.locks.machine.lock();
     if !hashes_all {
         machine.writer().skip_hash_unless_due();
     }
@@ -184,7 +188,7 @@ fn hash_for_compaction(core: &Core, batch_limit: usize, pause: Duration) {
         }
         step_began = Instant::now();
     }
-    core.machine().writer().finish_hash_job(&job);
+    core.locks.machine.lock().writer().finish_hash_job(&job);
 }
 
 /// Compacts automatically while this member leads, as `--auto-compaction-mode` and `--auto-compaction-retention`

@@ -141,7 +141,7 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat) -> Result<()
 fn copy(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat, task: &Task) -> Result<Option<Shrink>, String> {
     core.files.check().map_err(|loss| loss.to_string())?;
     let mut shrink = Shrink::begin_at_least(backend, format).map_err(|error| error.to_string())?;
-    let mut pace = Pace::new(core.sync_time());
+    let mut pace = Pace::new(core.clock.sync_time());
     let mut unwritten_from = 0;
 
     loop {
@@ -170,7 +170,7 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat, task: &Task
         }
         // Pause only while the copy is clearly faster than the clients' writes. Otherwise it might never finish.
         if shrink.outruns_writes() {
-            std::thread::sleep(pace.pause(began.elapsed(), core.sync_time()));
+            std::thread::sleep(pace.pause(began.elapsed(), core.clock.sync_time()));
         }
     }
 }
@@ -243,7 +243,7 @@ pub fn shrink_at_start(backend: &Arc<LmdbBackend>, threshold_megabytes: u64) -> 
 /// In a tmpfs, the copy takes memory. It does not stay, so it may use the margin that the database leaves.
 fn check_memory(core: &Core, backend: &LmdbBackend) -> Result<(), String> {
     let needed = backend.generation().page_bytes();
-    let available = core.memory_for_files().saturating_add(core.budget.plan().margin());
+    let available = core.quota().memory_for_files().saturating_add(core.budget.plan().margin());
     if needed <= available {
         return Ok(());
     }
@@ -276,7 +276,7 @@ fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink, task: &Task) 
     })?;
     let sizes = backend.generation().sizes();
     core.backend.record_size(sizes);
-    core.machine().writer().set_backend_size(sizes.in_use_bytes);
+    core.locks.machine.lock().writer().set_backend_size(sizes.in_use_bytes);
     drop(no_commit);
 
     remove(retired, || {

@@ -19,7 +19,7 @@ pub async fn run(core: &Core) {
         }
 
         alarm.end_recheck();
-        if !core.has_room(alarm.refused_bytes().max(1)) {
+        if !core.quota().has_room(alarm.refused_bytes().max(1)) {
             core.propose_own(core.no_space_request(), Waiter::Nobody);
         }
     }

@@ -46,7 +46,7 @@ async fn check(core: &Arc<Core>) {
     if has_space_and_memory(core, refused) {
         tracing::info!(
             current_db_size_in_use_bytes = core.backend.in_use_bytes(),
-            quota_size_bytes = core.quota_bytes().unwrap_or(0),
+            quota_size_bytes = core.quota().bytes().unwrap_or(0),
             "the database is below its quota again; disarming this member's NOSPACE alarm"
         );
         match core.propose(alarm_request(core.config.member_id, AlarmAction::Deactivate)).await {
@@ -87,7 +87,7 @@ async fn disarm_orphaned(core: &Core) {
 
 /// Whether this member has enough room to disarm its alarm.
 fn has_space_and_memory(core: &Core, refused_bytes: u64) -> bool {
-    has_room(core.quota_use_bytes(), refused_bytes, core.quota_bytes()) && has_spare_index_memory(&core.budget)
+    has_room(core.quota().used_bytes(), refused_bytes, core.quota().bytes()) && has_spare_index_memory(&core.budget)
 }
 
 /// Whether there is enough space that the refused request would not raise the alarm again at once.
@@ -102,7 +102,7 @@ async fn update_largest_prefixes(core: &Core) {
         tracing::warn!(
             for_why = false,
             current_db_size_in_use_bytes = core.backend.in_use_bytes(),
-            quota_size_bytes = core.quota_bytes().unwrap_or(0),
+            quota_size_bytes = core.quota().bytes().unwrap_or(0),
             index_memory_bytes = core.budget.index_bytes(),
             index_memory_limit_bytes = core.budget.index_max(),
             largest_prefixes = text,

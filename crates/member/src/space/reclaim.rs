@@ -61,12 +61,12 @@ pub async fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer
 
 /// Compacts, as far as this member may, until a write of this cost fits. Returns whether it does.
 pub async fn make_room(core: &Core, cost: u64) -> bool {
-    let can_fit = core.quota_bytes().is_none_or(|quota| cost < quota);
-    let may_compact = || can_fit && (core.config.store.auto_reclaim || core.is_index_full());
+    let can_fit = core.quota().bytes().is_none_or(|quota| cost < quota);
+    let may_compact = || can_fit && (core.config.store.auto_reclaim || core.quota().is_index_full());
     let compacting = async {
-        while !core.has_room(cost) {
-            if !may_compact() || !compact_if(core, cost, || !core.has_room(cost) && may_compact()).await {
-                return core.has_room(cost);
+        while !core.quota().has_room(cost) {
+            if !may_compact() || !compact_if(core, cost, || !core.quota().has_room(cost) && may_compact()).await {
+                return core.quota().has_room(cost);
             }
         }
         true
@@ -74,7 +74,7 @@ pub async fn make_room(core: &Core, cost: u64) -> bool {
 
     // A compaction frees room long before it ends.
     let room_appears = async {
-        while !core.has_room(cost) {
+        while !core.quota().has_room(cost) {
             core.quota_alarm.room_measured.notified().await;
         }
     };
@@ -83,7 +83,7 @@ pub async fn make_room(core: &Core, cost: u64) -> bool {
     tokio::select! {
         has_room = compacting => has_room,
         () = room_appears => true,
-        () = tokio::time::sleep(core.config.request_timeout) => core.has_room(cost),
+        () = tokio::time::sleep(core.config.request_timeout) => core.quota().has_room(cost),
     }
 }
 
@@ -92,8 +92,8 @@ pub async fn make_room(core: &Core, cost: u64) -> bool {
 async fn guard(core: &Core) {
     loop {
         core.quota_alarm.room_measured.notified().await;
-        let checks_quota = core.config.store.auto_reclaim || core.memory_quota_bytes().is_some();
-        let is_full = core.is_index_full() || (checks_quota && !core.has_room(1));
+        let checks_quota = core.config.store.auto_reclaim || core.quota().memory_bytes().is_some();
+        let is_full = core.quota().is_index_full() || (checks_quota && !core.quota().has_room(1));
         if !is_full || !is_voter(core) || has_alarm(core) {
             continue;
         }
@@ -164,11 +164,11 @@ fn rooms(core: &Core, cost: u64) -> Vec<Room> {
     };
 
     let cost = if is_stopped { cost.max(alarm.refused_bytes()) } else { cost };
-    let quota = core.quota_bytes();
+    let quota = core.quota().bytes();
     let index_bytes =
-        if core.is_all_compacted() { core.budget.lasting_index_bytes() } else { core.budget.index_bytes() };
+        if core.quota().is_all_compacted() { core.budget.lasting_index_bytes() } else { core.budget.index_bytes() };
     let mut rooms = vec![own(Resource::IndexMemory, core.budget.index_max(), index_bytes)];
-    rooms.extend(quota.map(|quota| own(Resource::Records, quota, core.quota_use_bytes().saturating_add(cost))));
+    rooms.extend(quota.map(|quota| own(Resource::Records, quota, core.quota().used_bytes().saturating_add(cost))));
 
     let peer_limits = alarm.reclaim.peer_limits.lock().clone();
     rooms.extend(peer_limits.into_iter().map(|limit| peers::room(core, limit)));

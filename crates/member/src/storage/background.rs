@@ -103,7 +103,7 @@ impl BackendThread {
 
         let applied = core.reader.applied_index();
         if core.backend.is_unrecorded(applied)
-            && let Some(mut log) = core.idle_log().filter(|_| !core.is_stopping() && !core.files.are_lost())
+            && let Some(mut log) = core.locks.log.try_lock().filter(|_| !core.is_stopping() && !core.files.are_lost())
         {
             durable::record_applied(&mut log, applied).map_err(Fatal::Log)?;
             core.backend.set_recorded_index(applied);
@@ -182,7 +182,7 @@ impl BackendThread {
         let began = Instant::now();
         let record = file.save(&policy.directory, membership_v2_json(members).into())?;
         self.core.metrics.snapshot_fsync_seconds.observe_duration(began.elapsed());
-        let purge = record.record(&mut self.core.log()).map_err(Fatal::Log)?;
+        let purge = record.record(&mut self.core.locks.log.lock()).map_err(Fatal::Log)?;
         tracing::info!(snapshot_index = index.0, "saved snapshot");
 
         // Purge old files. Within limits, the log keeps the entries that a lagging follower still needs.
@@ -190,7 +190,9 @@ impl BackendThread {
         let lagging = needed.map(|first_entry| Lagging {
             first_entry,
             database_bytes: self.backend.size_in_use_bytes(),
-            free_bytes: available_bytes(&policy.wal_directory).unwrap_or(u64::MAX).min(self.core.memory_for_files()),
+            free_bytes: available_bytes(&policy.wal_directory)
+                .unwrap_or(u64::MAX)
+                .min(self.core.quota().memory_for_files()),
         });
         let kept = if policy.is_disk_tight() { FileRetention { segments: 1, ..policy.kept } } else { policy.kept };
         let purged = purge.purge(&*policy.file_system, &policy.wal_directory, &policy.directory, kept, lagging);

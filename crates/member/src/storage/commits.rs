@@ -29,7 +29,7 @@ pub fn commit_applied(core: &Core, backend: &LmdbBackend) -> Result<FinishedComm
     let has_ended_backlog;
     let finished_compaction;
     let (commit, members) = {
-        let mut machine = core.machine();
+        let mut machine = core.locks.machine.lock();
         has_ended_backlog = core.backend.begin_commit();
         operations = machine.writer().pending_operations();
         finished_compaction = machine.writer().finished_compaction();
@@ -45,17 +45,17 @@ pub fn commit_applied(core: &Core, backend: &LmdbBackend) -> Result<FinishedComm
     // Write the changes. The machine's lock is free meanwhile, so further entries are applied.
     let is_empty = commit.is_empty();
     let began = Instant::now();
-    let moment = core.exact_time(began);
+    let moment = core.clock.exact_time(began);
     if !is_empty {
         core.records.timeline.begin_background(moment, format!("the backend committed {operations} operations"));
     }
     let committed = commit.commit(backend, &core.reader)?;
     if !is_empty {
         core.metrics.backend_commit_seconds.observe_duration(began.elapsed());
-        core.records.timeline.end_background(moment, core.exact_time(Instant::now()));
+        core.records.timeline.end_background(moment, core.clock.exact_time(Instant::now()));
         let sizes = backend.generation().sizes();
         core.backend.record_size(sizes);
-        core.machine().writer().set_backend_size(sizes.in_use_bytes);
+        core.locks.machine.lock().writer().set_backend_size(sizes.in_use_bytes);
     }
     core.budget.record_store(core.store_memory());
     core.backend.record_measured_compaction(finished_compaction.unwrap_or(0).max(0));

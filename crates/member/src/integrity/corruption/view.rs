@@ -89,7 +89,7 @@ impl View for CoreView {
     }
 
     async fn own_hash(&self, revision: i64) -> Result<HashKv, String> {
-        if let Some(text) = self.core.damage_text() {
+        if let Some(text) = self.core.lifecycle.damage_text() {
             return Err(text.to_owned());
         }
 

@@ -114,7 +114,7 @@ impl Snapshots {
     /// Writes `records`, of about `total` bytes, into a new database. Then reads them back, to verify them and to build
     /// the key index.
     fn prepare(&self, core: &Core, records: &dyn Records, kind: TaskKind, total: u64) -> anyhow::Result<Prepared> {
-        let config = core.machine().writer().config().clone();
+        let config = core.locks.machine.lock().writer().config().clone();
         let mut revisions = StoredRevisions::new(config.value_budget_bytes, IndexWorkers::on_spare_cores());
         let mut task = core.records.tasks.begin(kind);
         let mut written = Instant::now();

@@ -60,7 +60,7 @@ impl Disk for DatabaseDisk {
 
     /// A file system that does not report its free space stops no copy.
     fn free_bytes(&self) -> u64 {
-        let memory_bytes = self.core.upgrade().map_or(u64::MAX, |core| core.memory_for_files());
+        let memory_bytes = self.core.upgrade().map_or(u64::MAX, |core| core.quota().memory_for_files());
         available_bytes(&self.folder).unwrap_or(u64::MAX).min(memory_bytes)
     }
 

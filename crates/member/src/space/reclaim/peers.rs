@@ -46,7 +46,7 @@ pub fn room(core: &Core, PeerLimit { resource, quota_bytes }: PeerLimit) -> Room
         Resource::Pages(scale) => {
             (quota_bytes / 100 * USABLE_PERCENT_OF_FILE, (core.reader.record_bytes() as f64 * scale) as u64)
         }
-        _ => (quota_bytes, core.quota_use_bytes()),
+        _ => (quota_bytes, core.quota().used_bytes()),
     };
     Room { resource, limit_bytes, used_bytes, blocks_writes: false }
 }
@@ -86,7 +86,7 @@ pub async fn follow(core: &Core, dialer: &Dialer) {
 impl Peer {
     async fn update(&mut self, core: &Core, dialer: &Dialer, member: &Member) {
         let revision = core.reader.revision();
-        let Some(connected_milliseconds) = core.peer_up_milliseconds(member.id) else {
+        let Some(connected_milliseconds) = core.peers.up_milliseconds(member.id) else {
             // The member may return with another quota.
             (self.next, self.answered_revision) = (None, None);
             return;
