@@ -4,5 +4,8 @@
 //! - [`archived_data`] asks whether the archive holds data before a cluster is founded.
 
 mod archive_folder;
-pub mod archive_thread;
-pub mod archived_data;
+mod archive_thread;
+mod archived_data;
+
+pub use archive_thread::{ArchiveThread, Destination, flush};
+pub use archived_data::ArchiveLookup;

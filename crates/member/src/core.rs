@@ -19,33 +19,43 @@
 //! moved, and [`fatal`] lists the errors that stop a member.
 
 pub(crate) mod archive_clock;
-pub mod archive_tap;
-pub mod backend_progress;
-pub mod commit_schedule;
+pub(crate) mod archive_tap;
+mod backend_progress;
+pub(crate) mod commit_schedule;
 mod delivery;
 mod driving;
-pub mod fatal;
+pub(crate) mod fatal;
 #[cfg(debug_assertions)]
-pub mod for_tests;
-pub mod lifecycle;
+mod for_tests;
+pub(crate) mod lifecycle;
 mod locks;
-pub mod mailbox;
+mod mailbox;
 pub mod outages;
-pub mod outgoing;
-pub mod own_files;
+mod outgoing;
+pub(crate) mod own_files;
 #[cfg(debug_assertions)]
-pub mod panic_points;
+mod panic_points;
 mod peer_links;
 mod quota;
 pub(crate) mod quota_alarm;
-pub mod raft_status;
+mod raft_status;
 pub(crate) mod reclaim_state;
 pub mod task_waits;
 mod threads;
-pub mod turns;
-pub mod unreachable;
+mod turns;
+mod unreachable;
 
+pub use archive_tap::ArchiveTap;
+#[cfg(debug_assertions)]
+pub use for_tests::LongestHolds;
+pub use lifecycle::Lifecycle;
+pub use mailbox::{Mailbox, Reply};
+#[cfg(debug_assertions)]
+pub use panic_points::PanicPoint;
+pub use peer_links::Peers;
+pub use raft_status::Detachment;
 pub use threads::{run_apply_thread, run_log_thread, run_raft_thread};
+pub use turns::{CountedThread, LivenessCounters};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -58,7 +68,7 @@ use kvorum_admission::{Budget, StoreMemory};
 use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::{InternalRaftRequest, ResponseHeader};
 use kvorum_api::tickets::Ticket;
-use kvorum_api::{EtcdError, LogIndex, MemberId, Term};
+use kvorum_api::{EtcdError, LogIndex, MemberId};
 use kvorum_auth::{Authenticator, Identity};
 use kvorum_base::clock::{ExactTime, MemberTime};
 use kvorum_base::ids::to_hex;
@@ -78,20 +88,16 @@ use kvorum_telemetry::outlook::{self, OutlookRecords};
 use kvorum_telemetry::progress::Tasks;
 use kvorum_telemetry::timeline::Timeline;
 use kvorum_watch::WatchPublisher;
-use lifecycle::Lifecycle;
 use parking_lot::{Condvar, Mutex};
 use raft_status::RaftStatus;
 use tokio::sync::oneshot;
-use turns::LivenessCounters;
 
-use crate::core::archive_tap::ArchiveTap;
 use crate::core::locks::{Rank, Ranked, RankedGuard};
-use crate::core::mailbox::Mailbox;
 use crate::core::outgoing::Outgoing;
 use crate::core::own_files::OwnFiles;
-use crate::core::peer_links::{PeerLinks, Peers};
+use crate::core::peer_links::PeerLinks;
 use crate::core::quota::Quota;
-use crate::core::quota_alarm::{self, QuotaAlarm};
+use crate::core::quota_alarm::QuotaAlarm;
 
 /// Where the result of a proposal, a linearizable read, a renewal or a transfer of leadership is sent.
 #[derive(Debug)]
@@ -197,7 +203,7 @@ pub struct Core {
     pub records: Records,
     pub lifecycle: Arc<Lifecycle>,
     #[cfg(debug_assertions)]
-    pub panic_points: crate::core::panic_points::PanicPoints,
+    pub panic_points: panic_points::PanicPoints,
 }
 
 /// Statistics that the member keeps about its own work, for monitoring and diagnosis. No request depends on them.
@@ -343,7 +349,7 @@ impl Core {
             },
             lifecycle: Arc::default(),
             #[cfg(debug_assertions)]
-            panic_points: crate::core::panic_points::PanicPoints::default(),
+            panic_points: panic_points::PanicPoints::default(),
         }
     }
 

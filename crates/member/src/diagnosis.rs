@@ -6,7 +6,10 @@
 //! - [`reports`] collects the reports of all members.
 
 pub mod diagnostics;
-pub mod metrics_page;
+mod metrics_page;
 pub mod reports;
-pub mod role_risks;
+mod role_risks;
 pub(crate) mod space_use;
+
+pub use metrics_page::render_metrics;
+pub use role_risks::{grant_refusal, may_be_mixed};

@@ -4,6 +4,9 @@
 //! - [`leases`] renews leases.
 //! - [`membership_changes`] adds, removes and promotes members.
 
-pub mod leader;
-pub mod leases;
+mod leader;
+mod leases;
 pub mod membership_changes;
+
+pub(crate) use leases::times_as_leader;
+pub use leases::{RenewalForwarder, lease_times, renew_as_leader};

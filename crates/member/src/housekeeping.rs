@@ -5,7 +5,9 @@
 //! `kvorumctl why`. The leader also maintains the cluster version, completes a downgrade, and checks the members for
 //! corruption.
 
-pub mod required_auth;
+mod required_auth;
+
+pub use required_auth::RequiredAuth;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,17 +26,14 @@ use kvorum_store::{Downgrade, Member, Version};
 use crate::core::Core;
 use crate::core::outages::{ClientTreatment, Outage};
 use crate::diagnosis::diagnostics;
-use crate::housekeeping::required_auth::RequiredAuth;
 use crate::integrity::corruption::{Checks, CoreView};
 use crate::integrity::repair::{self, RepairFiles};
 use crate::integrity::{replay_check, self_check};
+use crate::recovery::MisplacedDataCheck;
 use crate::recovery::lost_majority;
-use crate::recovery::misplaced_data::MisplacedDataCheck;
 use crate::recovery::revision_gaps;
-use crate::replication::peer_bridge::PeerBridge;
-use crate::space::defragmentation::Defragmentation;
-use crate::space::quota_recheck;
-use crate::space::quota_recovery;
+use crate::replication::PeerBridge;
+use crate::space::{self, Defragmentation};
 
 /// How often a newly started member checks whether other members have connected; as in etcd. Also the pause between two
 /// attempts, or two checks, while the member publishes its name and URLs.
@@ -107,7 +106,7 @@ impl Housekeeping {
             }
             // An alarm about data that no client can read would stop the cluster's writes for nothing.
             replay_check::until_confirmed(&self.core).await;
-            tokio::join!(self.compare_all_data(), self.compare_compactions(), quota_recheck::run(&self.core))
+            tokio::join!(self.compare_all_data(), self.compare_compactions(), space::recheck_quota(&self.core))
         };
         tokio::join!(
             revision_gaps::run(&self.core),
@@ -116,7 +115,7 @@ impl Housekeeping {
             versions,
             alarms,
             self.misplaced_data.watch(),
-            quota_recovery::run(&self.core),
+            space::disarm_alarms(&self.core),
             repair::restart_when_damaged(&self.core, &self.dialer, &self.repair_files),
             lost_majority::serve_requests(&self.core, &self.dialer, &self.bridge),
             diagnostics::watch_condition(&self.core)

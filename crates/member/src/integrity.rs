@@ -8,10 +8,16 @@
 //! - [`data_loss`] stops a member whose data are not those of its cluster.
 //! - `split_brain` reports a forced new cluster that lacks writes of this one.
 
-pub mod corruption;
-pub mod damage;
-pub mod data_loss;
-pub mod repair;
-pub mod replay_check;
-pub mod self_check;
+pub(crate) mod corruption;
+mod damage;
+pub(crate) mod data_loss;
+pub(crate) mod repair;
+pub(crate) mod replay_check;
+pub(crate) mod self_check;
 pub(crate) mod split_brain;
+
+pub use corruption::{CoreView, check_at_start};
+pub use damage::watch_for_damage;
+pub use repair::{RepairFiles, awaits_promotion, room_in, unix_seconds};
+pub use replay_check::{UNCONFIRMED_TEXT, is_unconfirmed, warn_if_unconfirmed};
+pub use self_check::{COMPARISON_PENDING_TEXT, is_comparison_pending};

@@ -17,6 +17,9 @@
 //! 10. [`housekeeping`] publishes the member, and runs periodic checks.
 //!
 //! Below the core are the [`limits`] and the [`process`].
+//!
+//! The first file of each subject re-exports what other crates may use. Its modules are private, unless callers need
+//! their name to tell the functions apart.
 
 #![allow(rustdoc::private_intra_doc_links, reason = "the modules are documented for people who change them")]
 
@@ -26,10 +29,12 @@ pub mod diagnosis;
 pub mod forwarding;
 pub mod housekeeping;
 pub mod integrity;
-pub mod limits;
+mod limits;
 pub mod monitors;
 pub mod process;
 pub mod recovery;
 pub mod replication;
 pub mod space;
 pub mod storage;
+
+pub use limits::{MEMORY_CHECK_INTERVAL, SNAPSHOT_BLOB_BYTES};

@@ -6,5 +6,7 @@
 
 pub mod allocator;
 pub mod huge_pages;
-pub mod index_workers;
+mod index_workers;
 pub mod service_manager;
+
+pub use index_workers::IndexWorkers;

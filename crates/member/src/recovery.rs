@@ -5,7 +5,10 @@
 //! - `lost_majority` answers `kvorumutl recover`.
 //! - `revision_gaps` keeps the revisions of a lost history unreadable beside etcd.
 
-pub mod lost_files;
+mod lost_files;
 pub(crate) mod lost_majority;
-pub mod misplaced_data;
+mod misplaced_data;
 pub(crate) mod revision_gaps;
+
+pub use lost_files::watch_own_files;
+pub use misplaced_data::{Inquiry, MisplacedDataCheck};

@@ -3,5 +3,8 @@
 //! - [`peer_bridge`] connects raft with the transport.
 //! - [`snapshot_transfer`] sends and installs databases.
 
-pub mod peer_bridge;
-pub mod snapshot_transfer;
+mod peer_bridge;
+mod snapshot_transfer;
+
+pub use peer_bridge::PeerBridge;
+pub use snapshot_transfer::Snapshots;

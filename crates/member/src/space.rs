@@ -6,10 +6,18 @@
 //!
 //! The core keeps their state, and judges whether a write fits.
 
-pub mod compaction;
-pub mod defragmentation;
-pub(crate) mod quota_recheck;
-pub mod quota_recovery;
-pub mod reclaim;
+mod compaction;
+mod defragmentation;
+mod quota_recheck;
+mod quota_recovery;
+mod reclaim;
 mod reclaim_plan;
-pub mod shared_job;
+mod shared_job;
+
+pub use compaction::{run_auto_compaction, run_compactions};
+pub(crate) use defragmentation::remove_retired;
+pub use defragmentation::{Defragmentation, shrink_at_start};
+pub(crate) use quota_recheck::recheck_quota;
+pub(crate) use quota_recovery::disarm_alarms;
+pub(crate) use reclaim::keep_room;
+pub use reclaim::make_room;

@@ -7,12 +7,20 @@
 //! - [`history`] saves the file `member/history`, with which members detect lost or foreign data.
 //! - [`give_back`] converts the data directory back to etcd's format during a downgrade.
 
-pub mod background;
-pub mod commits;
-pub mod database_copies;
-pub mod folder_lock;
-pub mod give_back;
+mod background;
+mod commits;
+pub(crate) mod database_copies;
+mod folder_lock;
+mod give_back;
 pub(crate) mod growth;
-pub mod hashes;
-pub mod history;
-pub mod values;
+mod hashes;
+mod history;
+mod values;
+
+pub use background::{BackendThread, SnapshotPolicy};
+pub use commits::run_until_applied;
+pub use database_copies::{CopyEvent, Databases};
+pub use folder_lock::FolderLock;
+pub use hashes::HashLimiter;
+pub use history::HistoryKeeper;
+pub use values::load_values;

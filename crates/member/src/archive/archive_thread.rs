@@ -144,8 +144,10 @@ impl Member for ArchivedMember {
     }
 
     fn leading_term(&self) -> Option<Term> {
-        let core =
-            self.core.upgrade().filter(|core| !replay_check::is_unconfirmed(core) && !self_check::is_pending(core))?;
+        let core = self
+            .core
+            .upgrade()
+            .filter(|core| !replay_check::is_unconfirmed(core) && !self_check::is_comparison_pending(core))?;
         // A restored cluster begins its timeline after its revision jump, because a timeline has no gaps.
         let has_served = self.reader.members().has_served();
         (has_served && core.leader() == Some(core.config.member_id)).then(|| core.status.term())

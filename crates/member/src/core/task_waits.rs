@@ -30,7 +30,7 @@ pub async fn observe<T>(work: impl Future<Output = T>) -> (T, TaskWaits) {
 }
 
 /// Waits for the outcome of a proposal of the current task, and records the index of the proposal's entry.
-pub async fn outcome<T>(receiver: Receiver<(T, Option<LogIndex>)>) -> Result<T, RecvError> {
+pub(crate) async fn outcome<T>(receiver: Receiver<(T, Option<LogIndex>)>) -> Result<T, RecvError> {
     record(|waits| TaskWaits { has_proposed: true, entry: None, ..waits });
     let (outcome, entry) = receiver.await?;
     record(|waits| TaskWaits { entry, ..waits });
@@ -44,7 +44,7 @@ pub fn has_proposed() -> bool {
 
 /// A timer for a linearizable read. When it is dropped, it adds its time to the task's wait for the leader's
 /// confirmation, even if the call was cancelled.
-pub struct Confirming(pub Instant);
+pub(crate) struct Confirming(pub Instant);
 
 impl Drop for Confirming {
     fn drop(&mut self) {

@@ -23,7 +23,7 @@ pub fn run_raft_thread(core: &Core) {
     let mut next_tick = Instant::now() + core.config.cluster.heartbeat_interval;
     while !core.is_stopping() {
         #[cfg(debug_assertions)]
-        core.panic_points.strike(crate::core::panic_points::PanicPoint::RaftThread);
+        core.panic_points.strike(crate::core::PanicPoint::RaftThread);
         sleep_and_note_pause(core, next_tick);
         let late = Instant::now().checked_duration_since(next_tick);
         let Some(late) = late else { continue };
@@ -105,7 +105,7 @@ pub fn run_log_thread(core: &Core) {
     while !core.is_stopping() {
         core.clock.write_wanted.wait(IDLE_TIME);
         #[cfg(debug_assertions)]
-        core.panic_points.strike(crate::core::panic_points::PanicPoint::LogThread);
+        core.panic_points.strike(crate::core::PanicPoint::LogThread);
         core.write_round(core.inline_budget());
     }
     finish_log(core);

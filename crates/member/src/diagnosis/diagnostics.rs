@@ -28,7 +28,7 @@ use prost::Message;
 use crate::core::Core;
 
 /// How long another member may take to answer.
-pub const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+pub(crate) const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How long an answer waits for the latest counts of a connection thread that is busy.
 const GATHER_TIME_MAX: Duration = Duration::from_millis(500);
@@ -82,7 +82,7 @@ pub fn vitals(core: &Core, request: &ActivityRequest) -> MemberVitals {
 /// is dropped.
 ///
 /// Also passes each result to the outlook, which records incidents for `kvorumctl why`.
-pub async fn watch_condition(core: &Core) {
+pub(crate) async fn watch_condition(core: &Core) {
     let mut last_reading = None;
     loop {
         let reading = read_counters(core);
@@ -122,7 +122,7 @@ fn read_counters(core: &Core) -> Reading {
 }
 
 /// The bytes that the member's machine, and the member itself, have sent and received in the last minute.
-pub fn network_bytes(core: &Core) -> (u64, u64) {
+pub(crate) fn network_bytes(core: &Core) -> (u64, u64) {
     core.records.readings.network_since_oldest(&read_counters(core))
 }
 
@@ -157,7 +157,7 @@ pub fn slow_requests(core: &Core, request: &SlowRequestsRequest) -> Vec<SlowRequ
 }
 
 /// Answers a diagnostics request of another member. `None` for an unknown method, or a request that cannot be decoded.
-pub async fn answer(core: &Core, method: &str, request: Bytes) -> Option<Vec<u8>> {
+pub(crate) async fn answer(core: &Core, method: &str, request: Bytes) -> Option<Vec<u8>> {
     let header = core.response_header(core.reader.revision());
     Some(match method {
         "Activity" => {
@@ -208,7 +208,7 @@ impl NoAnswer {
 }
 
 /// Why a member that has served is out of the cluster now, if its peer port says that it has no data.
-pub async fn ask_about_disk(dialer: &Dialer, member: &Member) -> Option<NoAnswer> {
+pub(crate) async fn ask_about_disk(dialer: &Dialer, member: &Member) -> Option<NoAnswer> {
     // The disk of a member that has never run is rightly empty.
     member.client_urls.first()?;
     let urls = member.peer_urls.iter().map(String::as_str);
@@ -234,7 +234,7 @@ pub async fn ask_others<A: Message + Default>(
 }
 
 /// Sends a diagnostics request to all peer URLs of a member at once, and returns the first answer.
-pub async fn ask<A: Message + Default>(
+pub(crate) async fn ask<A: Message + Default>(
     core: &Core,
     dialer: &Dialer,
     member: &Member,

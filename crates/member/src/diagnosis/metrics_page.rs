@@ -8,7 +8,7 @@ use kvorum_telemetry::unix_now;
 use crate::core::Core;
 
 /// The text of the page.
-pub fn render(core: &Core, metrics: &Metrics) -> String {
+pub fn render_metrics(core: &Core, metrics: &Metrics) -> String {
     refresh(core, metrics);
     metrics.render(&labels(core))
 }

@@ -323,7 +323,12 @@ fn without_answer(core: &Core, member: &Member, reason: &NoAnswer) -> MemberRepo
 /// Answers a diagnostics request of another member. `None` for an unknown method or an invalid request.
 ///
 /// `dialer` is `None` while this member starts or stops; it then relays no request.
-pub async fn answer(core: &Core, dialer: Option<&Dialer>, method: &str, request: bytes::Bytes) -> Option<Vec<u8>> {
+pub(crate) async fn answer(
+    core: &Core,
+    dialer: Option<&Dialer>,
+    method: &str,
+    request: bytes::Bytes,
+) -> Option<Vec<u8>> {
     let reports = match method {
         "Report" => vec![own(core).await],
         "LastError" => {

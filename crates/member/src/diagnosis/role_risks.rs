@@ -18,7 +18,7 @@ pub fn may_be_mixed(core: &Core) -> bool {
 }
 
 /// Why a grant is refused, if a peer might keep a right that this member would remove.
-pub fn refusal(core: &Core, grant: &AuthRoleGrantPermissionRequest) -> Option<String> {
+pub fn grant_refusal(core: &Core, grant: &AuthRoleGrantPermissionRequest) -> Option<String> {
     let (release, peer) = core.peers.oldest()?;
     let auth = core.reader.auth();
     let runs = match release {

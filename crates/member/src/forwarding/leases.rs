@@ -294,7 +294,7 @@ async fn in_parts(ids: &[LeaseId], begin: impl Fn(&[LeaseId], oneshot::Sender<Re
 
 /// Returns the granted and remaining time of a lease, and its keys if requested; `None` if the lease does not exist.
 /// Works on any member. The wait for a leader counts from `began`.
-pub async fn times(
+pub async fn lease_times(
     core: &Core,
     dialer: &Dialer,
     began: MemberTime,

@@ -28,7 +28,7 @@ use crate::storage::growth::Growth;
 const SCRUB_RETRY_TIME: Duration = Duration::from_secs(600);
 
 /// Scrubs the database when that is due, and withdraws the member once damage is found. Runs until the member stops.
-pub fn watch(core: &Core, backend: &LmdbBackend) {
+pub fn watch_for_damage(core: &Core, backend: &LmdbBackend) {
     scheduling::prefer_others();
     let interval = core.config.store.scrub_interval;
     // The start has just verified the whole file.

@@ -21,7 +21,7 @@ use crate::core::own_files::CHECK_INTERVAL;
 use crate::integrity::corruption::{Comparison, CoreView, View as _, compare_with_peers};
 use crate::integrity::damage::withdraw_if_damaged;
 
-pub const PENDING_TEXT: &str = "no other member has confirmed its keys yet";
+pub const COMPARISON_PENDING_TEXT: &str = "no other member has confirmed its keys yet";
 
 const TIE_TEXT: &str = "the keys of this member differ from another member's, and no third member decides between them";
 
@@ -50,7 +50,7 @@ pub fn needs_confirmation(database: &Generation) -> bool {
 }
 
 /// Whether the member has yet to make the comparison that precedes its first client.
-pub fn is_pending(core: &Core) -> bool {
+pub fn is_comparison_pending(core: &Core) -> bool {
     !core.lifecycle.is_ready() && core.files.database().is_some_and(|database| needs_confirmation(&database))
 }
 
@@ -62,7 +62,7 @@ pub fn is_pending(core: &Core) -> bool {
 pub async fn before_serving(core: &Arc<Core>, dialer: &Dialer) {
     let mut is_contradicted = core.files.database().is_some_and(|database| database.was_outvoted());
     for attempt in 1.. {
-        if !is_pending(core) {
+        if !is_comparison_pending(core) {
             return;
         }
 

@@ -12,8 +12,7 @@ use super::files_in_memory::MemoryDirectories;
 use crate::core::Core;
 use crate::monitors::outlook::MEASURING_INTERVAL;
 use crate::process::allocator;
-use crate::space::defragmentation::Defragmentation;
-use crate::space::reclaim;
+use crate::space::{self, Defragmentation};
 
 /// The longest pause between two measurements, which also bring the metrics up to date.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -22,9 +21,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const SOCKET_BYTES: u64 = 2048;
 
 /// Runs until the member stops.
-pub fn run(core: &Core, directories: &MemoryDirectories, defragmentation: &Defragmentation, dialer: &Dialer) {
+pub fn watch_memory(core: &Core, directories: &MemoryDirectories, defragmentation: &Defragmentation, dialer: &Dialer) {
     scheduling::prefer_short_slices();
-    let work = async { tokio::join!(keep_measuring(core, directories), reclaim::run(core, defragmentation, dialer)) };
+    let work =
+        async { tokio::join!(keep_measuring(core, directories), space::keep_room(core, defragmentation, dialer)) };
     if let Err(error) = core.lifecycle.block_on(work)
         && !core.is_stopping()
     {

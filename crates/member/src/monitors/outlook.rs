@@ -35,7 +35,7 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::core::Core;
 use crate::core::reclaim_state::LiveData;
-use crate::replication::peer_bridge::PeerBridge;
+use crate::replication::PeerBridge;
 
 /// How often the observer looks for incidents.
 const TICK: Duration = Duration::from_secs(1);

@@ -28,7 +28,7 @@ const NOTICING_TIME: Duration = CHECK_INTERVAL.saturating_mul(4);
 
 /// Checks the member's files periodically, and pauses, resumes or stops the member. Also looks for requests of
 /// `kvorumutl recover`. Runs until the member stops.
-pub fn watch(core: &Core) {
+pub fn watch_own_files(core: &Core) {
     let mut pause = None;
     while core.lifecycle.sleep(CHECK_INTERVAL) {
         lost_majority::look_for_request(core);

@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use crate::core::Core;
 use crate::integrity::repair;
-use crate::replication::peer_bridge::PeerBridge;
+use crate::replication::PeerBridge;
 
 /// Wakes [`serve_requests`] if `kvorumutl recover` has written its request file. May wait for the disk.
 pub fn look_for_request(core: &Core) {

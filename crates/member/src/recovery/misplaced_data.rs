@@ -18,11 +18,11 @@ use kvorum_cluster::verdict::{self, Answer, Archived, Evidence, Flags, Pending, 
 use kvorum_peer::{PeerTransport, Reachability, questions};
 use tokio::time::Instant;
 
-use crate::archive::archived_data::ArchiveLookup;
+use crate::archive::ArchiveLookup;
 use crate::core::Core;
 use crate::core::outages::{ClientTreatment, Outage};
 use crate::integrity::data_loss;
-use crate::replication::peer_bridge::PeerBridge;
+use crate::replication::PeerBridge;
 
 /// Time between two checks that a running member has the right data directory.
 const INTERVAL: Duration = Duration::from_secs(1);

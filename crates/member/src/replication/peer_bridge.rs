@@ -40,18 +40,17 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 
 use crate::core::Core;
+use crate::core::Peers;
 use crate::core::fatal::Fatal;
 use crate::core::outages::{ClientTreatment, Outage};
-use crate::core::peer_links::Peers;
 use crate::diagnosis::reports;
-use crate::forwarding::leases;
-use crate::forwarding::membership_changes;
+use crate::forwarding::{self, membership_changes};
 use crate::integrity::data_loss;
 use crate::integrity::repair;
 use crate::integrity::replay_check;
 use crate::integrity::split_brain;
 use crate::replication::snapshot_transfer::Snapshots;
-use crate::storage::hashes::HashLimiter;
+use crate::storage::HashLimiter;
 
 /// How long a removed member keeps running, so that the other members learn that its removal is committed; as in etcd.
 const REMOVED_GRACE: Duration = Duration::from_secs(1);
@@ -599,7 +598,7 @@ impl PeerAnswers for PeerBridge {
         let core = self.core.upgrade();
         Box::pin(async move {
             let core = core.ok_or(LeaseRefusal::Timeout)?;
-            leases::renew_as_leader(&core, &ids, sender).await.map_err(lease_refusal)
+            forwarding::renew_as_leader(&core, &ids, sender).await.map_err(lease_refusal)
         })
     }
 
@@ -610,7 +609,7 @@ impl PeerAnswers for PeerBridge {
             if request.keys && replay_check::is_unconfirmed(&core) {
                 return Err(LeaseRefusal::NotPrimary);
             }
-            leases::times_as_leader(&core, &request).await.map_err(lease_refusal)?.ok_or(LeaseRefusal::NotFound)
+            forwarding::times_as_leader(&core, &request).await.map_err(lease_refusal)?.ok_or(LeaseRefusal::NotFound)
         })
     }
 

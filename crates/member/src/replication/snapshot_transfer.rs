@@ -34,11 +34,11 @@ use self::spool::{DatabaseDisk, OutgoingCopy};
 use crate::core::Core;
 use crate::core::fatal::Fatal;
 use crate::integrity::{replay_check, self_check};
-use crate::space::defragmentation;
+use crate::space;
+use crate::storage::HistoryKeeper;
 use crate::storage::database_copies::{self, CopyEvent};
 use crate::storage::growth::ReadFile;
-use crate::storage::history::HistoryKeeper;
-use crate::storage::values;
+use crate::storage::load_values;
 
 /// How often the sender checks for a stop while it waits for the size of a database copy.
 const STOP_CHECK: Duration = Duration::from_millis(10);
@@ -196,10 +196,10 @@ impl Snapshots {
         drop(no_commit);
 
         tracing::info!(snapshot_index = index.0, revision = core.reader.revision(), "applied snapshot");
-        values::load_in_background(&core.reader, &core.lifecycle);
+        load_values(&core.reader, &core.lifecycle);
         if let Some(retired) = retired {
             // Removing a large database takes a while, and needs nothing from the member.
-            let remove = move || defragmentation::remove(retired, || false);
+            let remove = move || space::remove_retired(retired, || false);
             drop(std::thread::Builder::new().name("retired-database".to_owned()).spawn(remove));
         }
         Ok(append)

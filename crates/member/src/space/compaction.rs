@@ -53,7 +53,7 @@ pub fn run_compactions(core: &Core, backend: &LmdbBackend, folder: &Path, batch_
             return;
         }
         #[cfg(debug_assertions)]
-        core.panic_points.strike(crate::core::panic_points::PanicPoint::CompactionThread);
+        core.panic_points.strike(crate::core::PanicPoint::CompactionThread);
 
         let scheduled = core.backend.compactions_scheduled();
         let target = core.reader.compact_revision();

@@ -279,7 +279,7 @@ fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink, task: &Task) 
     core.locks.machine.lock().writer().set_backend_size(sizes.in_use_bytes);
     drop(no_commit);
 
-    remove(retired, || {
+    remove_retired(retired, || {
         // Report each step that frees space of the old database, so that the task does not look stalled.
         task.advance(1, sizes.in_use_bytes);
         core.is_stopping()
@@ -288,7 +288,7 @@ fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink, task: &Task) 
 }
 
 /// Removes a replaced database, and frees its space gradually.
-pub fn remove(retired: RetiredGeneration, is_stopping: impl Fn() -> bool) {
+pub fn remove_retired(retired: RetiredGeneration, is_stopping: impl Fn() -> bool) {
     let mut removed = match retired.remove() {
         Ok(removed) => removed,
         Err(error) => {

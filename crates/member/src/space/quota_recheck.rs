@@ -10,7 +10,7 @@ use kvorum_api::EtcdError;
 use crate::core::{Core, Waiter};
 
 /// Makes each check that an applied entry has requested, until the task is dropped.
-pub async fn run(core: &Core) {
+pub async fn recheck_quota(core: &Core) {
     let alarm = &core.quota_alarm;
     loop {
         alarm.until_recheck_requested().await;

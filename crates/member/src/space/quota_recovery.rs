@@ -19,7 +19,7 @@ use crate::diagnosis::space_use::largest_prefixes;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks the alarms and the free space every second, until the task is dropped.
-pub async fn run(core: &Arc<Core>) {
+pub async fn disarm_alarms(core: &Arc<Core>) {
     loop {
         let shares = if core.reader.alarms().is_empty() { Vec::new() } else { largest_prefixes(core).await };
         *core.records.outlook.largest_prefixes.lock() = shares;

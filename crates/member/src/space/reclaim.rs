@@ -45,7 +45,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const LIVE_DATA_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped.
-pub async fn run(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
+pub async fn keep_room(core: &Core, defragmentation: &Defragmentation, dialer: &Dialer) {
     if core.config.store.auto_reclaim {
         tokio::join!(
             guard(core),

@@ -9,7 +9,7 @@ use kvorum_store::{BackendError, Reader};
 use crate::core::lifecycle::Lifecycle;
 
 /// Starts a thread that ends when the values are loaded, or when the member stops.
-pub fn load_in_background(reader: &Reader, lifecycle: &Arc<Lifecycle>) {
+pub fn load_values(reader: &Reader, lifecycle: &Arc<Lifecycle>) {
     let reader = reader.clone();
     let lifecycle = Arc::clone(lifecycle);
     let body = move || load(&reader, &lifecycle).unwrap_or_else(|error| warn_of_failure(&error));

@@ -26,7 +26,7 @@ use kvorum_telemetry::progress::TaskKind;
 
 use super::{Prepared, Snapshots, index_of};
 use crate::core::Core;
-use crate::process::index_workers::IndexWorkers;
+use crate::process::IndexWorkers;
 
 /// After each this many bytes of records, the receiver checks whether the new index is large enough for huge pages.
 const SIZE_CHECK_BYTES: u64 = 4 * 1024 * 1024;
