@@ -19,7 +19,7 @@ use kvorum_base::urls::Url;
 use kvorum_peer::Dialer;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::stalls::Stuck;
-use kvorum_store::Member;
+use kvorum_store::{Member, Membership};
 use kvorum_telemetry::diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, considered_requests};
 use kvorum_telemetry::limits::{DISCONNECTIONS_AGE_MAX, MISCONFIGURATIONS_MAX};
 use prost::Message as _;
@@ -54,7 +54,7 @@ struct RelayRequest {
 pub async fn own(core: &Core) -> MemberReport {
     let mut activity = diagnostics::activity(core, &ActivityRequest::default()).await;
     let (largest_prefixes, history_size) =
-        tokio::join!(space_use::largest_prefixes(core), space_use::history_size(core));
+        tokio::join!(space_use::largest_prefixes(core), space_use::history_size(core.reader.clone()));
     let position = position(core).await;
     let (leader, leaderless_milliseconds) = core.status.leader_or_time_without(core.now());
     activity.leader = MemberId::to_wire(leader);
@@ -119,7 +119,7 @@ pub async fn own(core: &Core) -> MemberReport {
         tasks: core.records.tasks.report(),
         warnings: kvorum_telemetry::log::recent_warnings(),
         last_repair: repair::last(core),
-        repairing_members: repair::repairing_members(core),
+        repairing_members: repair::repairing_members(&core.reader.members()),
         interventions: core.records.activity.interventions.report(core.now()),
         lock_queues: lock_queues(core),
         further_settings: core.config.compared_settings.clone(),
@@ -140,7 +140,8 @@ pub async fn own(core: &Core) -> MemberReport {
     };
 
     core.peers.metrics().iter().for_each(|peer| add_contact(&mut report, peer));
-    join_all(report.contact_failures.iter_mut().map(|failure| add_resolved(core, failure))).await;
+    let members = core.reader.members();
+    join_all(report.contact_failures.iter_mut().map(|failure| add_resolved(&members, failure))).await;
     core.records.activity.fill_watchers(&mut report);
     role_risks::fill(core, &mut report);
     core.records.outlook.others.lock().fill(core.now(), &mut report);
@@ -211,8 +212,7 @@ fn add_contact(report: &mut MemberReport, peer: &PeerMetrics) {
 }
 
 /// Looks up the host name of a member that cannot be reached: on this machine, the name may lead to an old address.
-async fn add_resolved(core: &Core, failure: &mut ContactFailure) {
-    let members = core.reader.members();
+async fn add_resolved(members: &Membership, failure: &mut ContactFailure) {
     let urls = members.members.get(&MemberId(failure.member_id)).into_iter().flat_map(|member| &member.peer_urls);
     let has_name = |url: &Url| url.socket_path().is_none() && url.host().parse::<IpAddr>().is_err();
     let Some(url) = urls.filter_map(|url| Url::parse(url).ok()).find(has_name) else { return };
@@ -285,8 +285,10 @@ async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&M
 
     match direct {
         Ok(report) => report,
-        Err(reason) if is_relay_over => without_answer(core, member, &reason),
-        Err(reason) => relayed.await.ok().flatten().unwrap_or_else(|| without_answer(core, member, &reason)),
+        Err(reason) if is_relay_over => without_answer(core.config.cluster_id, member, &reason),
+        Err(reason) => {
+            relayed.await.ok().flatten().unwrap_or_else(|| without_answer(core.config.cluster_id, member, &reason))
+        }
     }
 }
 
@@ -295,7 +297,7 @@ async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&M
 async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberReport, NoAnswer> {
     let report = match diagnostics::ask(core, dialer, member, "Report", &ReportRequest::default()).await {
         Ok(ReportResponse { mut reports, .. }) => reports.pop().unwrap_or_default(),
-        Err(reason @ NoAnswer::NoDiagnostics) => without_answer(core, member, &reason),
+        Err(reason @ NoAnswer::NoDiagnostics) => without_answer(core.config.cluster_id, member, &reason),
         // The peer port of a starting member fails all requests for diagnostics.
         Err(reason) if reason.kind() == FailureKind::Broken => {
             return Err(diagnostics::ask_about_disk(dialer, member).await.unwrap_or(reason));
@@ -311,9 +313,9 @@ async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberRepo
     Ok(report)
 }
 
-fn without_answer(core: &Core, member: &Member, reason: &NoAnswer) -> MemberReport {
+fn without_answer(cluster_id: u64, member: &Member, reason: &NoAnswer) -> MemberReport {
     MemberReport {
-        cluster_id: core.config.cluster_id,
+        cluster_id,
         activity: Some(reason.activity_of(member)),
         unavailable_kind: reason.kind().into(),
         ..MemberReport::default()

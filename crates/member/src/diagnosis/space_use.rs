@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kvorum_api::kvorumpb::{HistorySize, PrefixShare, reserve};
-use kvorum_store::{PrefixUse, SpaceUse};
+use kvorum_store::{PrefixUse, Reader, SpaceUse};
 use kvorum_telemetry::outlook::reserves;
 
 use crate::core::Core;
@@ -19,8 +19,7 @@ const HISTORY_GRAINS: u64 = 1_024;
 const HISTORY_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// What a compaction to the current revision would free, for `kvorumctl why`.
-pub async fn history_size(core: &Core) -> Option<HistorySize> {
-    let reader = core.reader.clone();
+pub async fn history_size(reader: Reader) -> Option<HistorySize> {
     let estimate = tokio::task::spawn_blocking(move || reader.reclaimable(reader.record_bytes() / HISTORY_GRAINS));
     let freed = tokio::time::timeout(HISTORY_TIME_MAX, estimate).await.ok()?.ok()?.ok()?.total();
     Some(HistorySize { database_bytes: freed.database_bytes, index_bytes: freed.index_bytes })

@@ -17,9 +17,9 @@ use kvorum_disk::lmdb::Scrubbed;
 use kvorum_store::Backend;
 use kvorum_telemetry::findings::{Cause, catalog};
 
-use crate::core::Core;
 use crate::core::outages::Outage;
 use crate::core::own_files::{CHECK_INTERVAL, REMINDER_INTERVAL};
+use crate::core::{Core, Lifecycle};
 use crate::forwarding::membership_changes;
 use crate::limits::{SCRUB_BYTES_PER_SECOND, SCRUB_GROWTH_PERCENT, URGENT_SCRUB_BYTES_PER_SECOND};
 use crate::storage::growth::Growth;
@@ -54,7 +54,7 @@ pub fn watch_for_damage(core: &Core, backend: &LmdbBackend) {
         core.lifecycle.outages.begin(Outage::DamagedDatabase, core.status.refusal_of_clients());
         if logged.elapsed() >= REMINDER_INTERVAL {
             logged = Instant::now();
-            log_damage(core);
+            log_damage(&core.lifecycle);
         }
     }
 }
@@ -66,15 +66,15 @@ pub(super) fn withdraw_if_damaged(core: &Core) -> bool {
     {
         core.lifecycle.record_damage(damage.to_string());
         core.lifecycle.outages.begin(Outage::DamagedDatabase, core.status.refusal_of_clients());
-        log_damage(core);
+        log_damage(&core.lifecycle);
     }
     core.lifecycle.damage().is_some()
 }
 
-fn log_damage(core: &Core) {
+fn log_damage(lifecycle: &Lifecycle) {
     tracing::error!(
         for_why = false,
-        error = core.lifecycle.damage(),
+        error = lifecycle.damage(),
         advice = catalog::entry(Cause::DamagedDatabase).remedy,
         repeated = NEVER_OMITTED,
         "the database of this member is damaged; the member refuses clients, but still votes"

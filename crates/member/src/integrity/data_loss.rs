@@ -20,7 +20,7 @@ use kvorum_disk::directory::MemberPaths;
 use kvorum_node::DataLoss;
 use kvorum_start::notes;
 
-use crate::core::Core;
+use crate::core::{Core, Lifecycle};
 
 /// Collects from a running member's own state the evidence for a verdict: the decision whether the member may keep
 /// serving on its data. Nothing from the peer transport is included.
@@ -73,19 +73,19 @@ pub fn stop(core: &Core, verdict: &Verdict, evidence: &Evidence) {
     // for the calling thread.
     core.fail(description.clone());
     if matches!(verdict, Verdict::Replace(Loss::EndOfLog { .. })) {
-        record_older_copy(core, &directory, &description);
+        record_older_copy(&core.lifecycle, &directory, &description);
     } else if verdict.must_outlast_restart() {
         refuse_later_starts(&directory, &description);
     }
 }
 
 /// Records that the member's disk is an older copy, and asks for the restart that finds out how it can return.
-pub fn record_older_copy(core: &Core, member_directory: &Path, reason: &str) {
+pub fn record_older_copy(lifecycle: &Lifecycle, member_directory: &Path, reason: &str) {
     let ticket = Ticket(RandomState::new().hash_one(SystemTime::now()));
     let written = notes::save_older_copy(&files_in(member_directory), ticket, reason);
     refuse_later_starts(member_directory, reason);
     match written {
-        Ok(()) => core.lifecycle.ask_for_restart(),
+        Ok(()) => lifecycle.ask_for_restart(),
         Err(error) => tracing::error!(%error,
             "this member has outdated data, and cannot recover because a write to its data directory failed. Check the \
              free space and the permissions of that directory, then restart the member"

@@ -22,7 +22,7 @@ use kvorum_disk::{DiskError, LmdbBackend, MemberFiles};
 use kvorum_peer::{Dialer, PeerTransport, survey};
 pub use kvorum_start::machine::{Pauses, ROUND_INTERVAL};
 use kvorum_start::notes;
-use kvorum_store::Member;
+use kvorum_store::{Member, Membership};
 
 use crate::core::Core;
 use crate::core::outages::Outage;
@@ -111,8 +111,7 @@ pub fn awaits_promotion(core: &Core) -> bool {
 }
 
 /// The learners that repairs have added in the place of voters, for `kvorumctl why`.
-pub fn repairing_members(core: &Core) -> Vec<u64> {
-    let members = core.reader.members();
+pub fn repairing_members(members: &Membership) -> Vec<u64> {
     let repairing = members.members.values().filter(|member| member.is_learner && promotes_itself(member.id));
     repairing.map(|member| member.id.0).collect()
 }

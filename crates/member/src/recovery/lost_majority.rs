@@ -12,25 +12,25 @@ use kvorum_peer::{Dialer, PeerAnswers as _, questions};
 use kvorum_start::recover_request::RecoverRequest;
 use tokio::task::spawn_blocking;
 
-use crate::core::Core;
+use crate::core::{Core, CoreConfig};
 use crate::integrity::repair;
 use crate::replication::PeerBridge;
 
 /// Wakes [`serve_requests`] if `kvorumutl recover` has written its request file. May wait for the disk.
 pub fn look_for_request(core: &Core) {
     // Reading the request would briefly take the tool's lock, and so make an abandoned order look alive.
-    if files_of(core).path(Marker::RecoverRequest).exists() {
+    if files_of(&core.config).path(Marker::RecoverRequest).exists() {
         core.files.recover_requested.notify_one();
     }
 }
 
-fn files_of(core: &Core) -> MemberFiles {
-    MemberFiles::real(MemberPaths::new(&core.config.data_dir, None))
+fn files_of(config: &CoreConfig) -> MemberFiles {
+    MemberFiles::real(MemberPaths::new(&config.data_dir, None))
 }
 
 /// Serves the tool's requests until the member restarts or stops.
 pub async fn serve_requests(core: &Core, dialer: &Dialer, bridge: &PeerBridge) {
-    let files = files_of(core);
+    let files = files_of(&core.config);
     loop {
         core.files.recover_requested.notified().await;
         let to_read = files.clone();

@@ -219,7 +219,7 @@ impl PeerBridge {
                 let found =
                     format!("data loss: {} is from before the repair that added {successor}", directory.display());
                 // No stop waits for this thread, so the notes must be on the disk before the member stops.
-                data_loss::record_older_copy(&core, &directory, &found);
+                data_loss::record_older_copy(&core.lifecycle, &directory, &found);
                 return core.fail(found);
             }
 
@@ -280,7 +280,7 @@ impl PeerBridge {
                 let found = verdict::decide(&evidence).explain(&evidence);
                 let directory = MemberPaths::new(&bridge.flags.data_dir, None).member;
                 // No stop waits for this thread, so the notes must be on the disk before the member stops.
-                data_loss::record_older_copy(&core, &directory, &found);
+                data_loss::record_older_copy(&core.lifecycle, &directory, &found);
                 return core.fail(found);
             }
             core.lifecycle.sleep(repair::ROUND_INTERVAL);

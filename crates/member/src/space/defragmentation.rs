@@ -18,7 +18,7 @@ use kvorum_peer::Dialer;
 use kvorum_store::Backend;
 use kvorum_telemetry::progress::{Task, TaskKind};
 
-use crate::core::Core;
+use crate::core::{Core, Lifecycle};
 use crate::integrity::corruption::Comparison;
 use crate::integrity::self_check;
 use crate::limits::{
@@ -165,7 +165,7 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat, task: &Task
             // Write the pages out before the sync, so that the sync has little to do: an fsync of the log may wait for
             // it.
             shrink.write_out().and_then(|()| shrink.sync()).map_err(|error| error.to_string())?;
-            verify(core, backend, &shrink, task)?;
+            verify(&core.lifecycle, backend, &shrink, task)?;
             return Ok(Some(shrink));
         }
         // Pause only while the copy is clearly faster than the clients' writes. Otherwise it might never finish.
@@ -176,12 +176,12 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat, task: &Task
 }
 
 /// Reads the copy back, at the pace of an urgent scrub.
-fn verify(core: &Core, backend: &LmdbBackend, shrink: &Shrink, task: &Task) -> Result<(), String> {
+fn verify(lifecycle: &Lifecycle, backend: &LmdbBackend, shrink: &Shrink, task: &Task) -> Result<(), String> {
     let pace = |bytes: u64| {
         // Report each step, so that the task does not look stalled.
         task.advance(1, backend.size_in_use_bytes());
         let pause = Duration::from_secs_f64(bytes as f64 / URGENT_SCRUB_BYTES_PER_SECOND as f64);
-        if core.lifecycle.sleep(pause) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if lifecycle.sleep(pause) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     match shrink.verify(&pace).map_err(|error| error.to_string())? {
         Scrubbed::Intact => Ok(()),
