@@ -6,7 +6,7 @@
 //!   [`slow_requests`] explains a slow request.
 //! - [`condition`] tells how the process is doing, [`progress`] how far long work has come, and [`outlook`]
 //!   what runs out or expires, and the incidents of the last hour.
-//! - [`diagnosis`] finds what is wrong in a cluster. Its rules and those of the outlook return [`findings`].
+//! - [`findings`] are what the rules of the outlook, and those of `kvorum-diagnosis`, return.
 //! - [`traces`]: distributed tracing.
 //!
 //! This crate observes. It decides nothing about replicated state, and knows neither the server nor its connections.
@@ -14,7 +14,6 @@
 pub mod activity;
 pub mod audit;
 pub mod condition;
-pub mod diagnosis;
 mod escapes;
 pub mod findings;
 pub mod limits;

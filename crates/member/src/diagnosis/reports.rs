@@ -16,11 +16,11 @@ use kvorum_api::kvorumpb::{
 };
 use kvorum_base::ids::to_hex;
 use kvorum_base::urls::Url;
+use kvorum_diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, considered_requests};
 use kvorum_peer::Dialer;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::stalls::Stuck;
 use kvorum_store::{Member, Membership};
-use kvorum_telemetry::diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, considered_requests};
 use kvorum_telemetry::limits::{DISCONNECTIONS_AGE_MAX, MISCONFIGURATIONS_MAX};
 use prost::Message as _;
 

@@ -8,7 +8,7 @@ pub struct Entry {
     pub meaning: &'static str,
     /// The advice of a finding, unless its rule has a more exact one.
     pub remedy: &'static str,
-    /// Causes that may be mere consequences of this one. Only `diagnosis/suppression.rs` decides whether they are.
+    /// Causes that may be mere consequences of this one. Only the diagnosis's `suppression.rs` decides that.
     pub consequences: &'static [Cause],
     /// It affects all members, also if its finding names one.
     pub is_cluster_wide: bool,

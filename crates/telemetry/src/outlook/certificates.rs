@@ -39,7 +39,8 @@ impl SecurePorts {
     }
 }
 
-pub(super) fn dated(lifetime: Lifetime, is_peer: bool, now: i64) -> Option<Reserve> {
+/// The reserve for the time that a certificate, or a revocation list, has left.
+pub fn dated(lifetime: Lifetime, is_peer: bool, now: i64) -> Option<Reserve> {
     let flag = |for_clients, for_peers| if is_peer { for_peers } else { for_clients };
     let (kind, name, at) = match lifetime.origin {
         CertificateSource::CertFile => (Kind::Certificate, flag("--cert-file", "--peer-cert-file"), now),

@@ -111,7 +111,7 @@ impl System {
 }
 
 /// A disk is also low with less than `needed`, and with less than a hundredth however large it is.
-pub(super) fn disk_space(name: &str, used: u64, free: u64, needed: u64) -> Reserve {
+pub fn disk_space(name: &str, used: u64, free: u64, needed: u64) -> Reserve {
     let space = with_margin(reserve(Kind::DiskSpace, name, used, used.saturating_add(free)), DISK_MARGIN_BYTES);
     Reserve { margin: space.margin.max(space.limit / 100).max(i64::try_from(needed).unwrap_or(i64::MAX)), ..space }
 }
