@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use kvorum_archive::encryption::{self, Identities, Recipients};
 use kvorum_archive::location::{Access, Location};
 use kvorum_config::Config;
-use kvorum_member::archive::archive_thread::Destination;
+use kvorum_member::archive::Destination;
 
 /// How long the checks wait for a folder, which may be on a network file system that hangs.
 const FOLDER_TIME_MAX: Duration = Duration::from_secs(5);

@@ -19,7 +19,7 @@ use kvorum_base::manual;
 use kvorum_config::{self as config, Command, Config, Failure, Mistake, Notice, Rejection};
 use kvorum_disk::LmdbBackend;
 use kvorum_server::log::{self, Level, LogConfig, Value};
-use kvorum_server::member::core::lifecycle::Lifecycle;
+use kvorum_server::member::core::Lifecycle;
 use kvorum_server::start::Running;
 use kvorum_server::start::last_error;
 use kvorum_server::start::progress::StartProgress;

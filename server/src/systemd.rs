@@ -10,9 +10,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use kvorum_server::log::{self, Level, Value};
-use kvorum_server::member::core::Core;
-use kvorum_server::member::core::lifecycle::Lifecycle;
-use kvorum_server::member::core::turns::LivenessCounters;
+use kvorum_server::member::core::{Core, Lifecycle, LivenessCounters};
 use kvorum_server::service_manager::{self, EXTENSION_MAX};
 use kvorum_server::start::progress::{Activity, Pace, StartProgress};
 use kvorum_telemetry::metrics::process;

@@ -12,10 +12,9 @@ use std::sync::Arc;
 
 use kvorum_admission::Budget;
 use kvorum_base::repeats::RepeatLimit;
-use kvorum_member::core::Core;
-use kvorum_member::core::lifecycle::Lifecycle;
+use kvorum_member::MEMORY_CHECK_INTERVAL;
 use kvorum_member::core::outages::ClientTreatment;
-use kvorum_member::limits::MEMORY_CHECK_INTERVAL;
+use kvorum_member::core::{Core, Lifecycle};
 use kvorum_net::diagnosis_mark::Mark;
 use kvorum_net::listener::{Acceptor, Listener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};

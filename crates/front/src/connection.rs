@@ -100,7 +100,7 @@ pub async fn serve(
         },
     };
     #[cfg(debug_assertions)]
-    dispatcher.context.core.panic_points.strike(kvorum_member::core::panic_points::PanicPoint::Connection);
+    dispatcher.context.core.panic_points.strike(kvorum_member::core::PanicPoint::Connection);
     let serves = port.serves;
     let mut info = ConnectionInfo {
         serves,

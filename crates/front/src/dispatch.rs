@@ -17,7 +17,7 @@ use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_auth::Identity;
 use kvorum_auth::matrix::{self, DeferredCheck, RequiredIdentity};
 use kvorum_member::core::task_waits;
-use kvorum_member::storage::hashes::HashLimiter;
+use kvorum_member::storage::HashLimiter;
 use kvorum_telemetry::audit::Requester;
 use kvorum_telemetry::traces::CallTrace;
 

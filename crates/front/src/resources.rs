@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use kvorum_member::forwarding::leases::RenewalForwarder;
-use kvorum_member::space::defragmentation::Defragmentation;
-use kvorum_member::storage::database_copies::Databases;
+use kvorum_member::forwarding::RenewalForwarder;
+use kvorum_member::space::Defragmentation;
+use kvorum_member::storage::Databases;
 use kvorum_peer::Dialer;
 use kvorum_telemetry::traces::Traces;
 

@@ -17,8 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::{MemberListRequest, RangeRequest};
 use kvorum_api::{Code, GrpcMethod, SENT_ON_TEXT};
-use kvorum_member::core::Core;
-use kvorum_member::core::raft_status::Detachment;
+use kvorum_member::core::{Core, Detachment};
 use kvorum_net::grpc::ClientLibrary;
 use kvorum_store::{decode_txn, has_too_many_ops, is_read_only, is_serializable_txn};
 

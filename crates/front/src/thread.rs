@@ -1,5 +1,5 @@
 //! The parts that the calls of one connection thread share. Each has one job, and none knows a service. They stay on
-//! their thread: other threads reach it only through its [`mailbox`](kvorum_member::core::mailbox) and the watch
+//! their thread: other threads reach it only through its [`Mailbox`](kvorum_member::core::Mailbox) and the watch
 //! publisher.
 //!
 //! - [`callers`] identifies callers and checks their permissions.

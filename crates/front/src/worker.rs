@@ -6,11 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_admission::{Accounts, Alert, Purpose};
-use kvorum_member::core::Core;
-use kvorum_member::core::mailbox::{Mailbox, Reply};
-use kvorum_member::core::turns::CountedThread;
+use kvorum_member::core::{Core, CountedThread, Mailbox, Reply};
 use kvorum_member::process::allocator;
-use kvorum_member::storage::hashes::HashLimiter;
+use kvorum_member::storage::HashLimiter;
 use kvorum_watch::{WatchConfig, WatchHub};
 use tokio::sync::Semaphore;
 use tokio::time::MissedTickBehavior;
@@ -46,7 +44,7 @@ pub fn start(
 
     hub.tasks().into_iter().for_each(|task| spawn(core, task));
     spawn(core, flush_batches(flush, Rc::clone(&kv)));
-    spawn(core, deliver_mail(Arc::clone(core.mailbox(worker)), Rc::clone(&kv)));
+    spawn(core, deliver_mail(Arc::clone(&core.mailboxes[worker]), Rc::clone(&kv)));
     spawn(core, Rc::clone(accounts).serve());
     spawn(core, sweep(worker, Rc::clone(&kv), Rc::clone(&hub), Rc::clone(accounts)));
     spawn(core, evict_when_overrun(Rc::clone(&kv), Rc::clone(&hub), Rc::clone(accounts)));
@@ -73,7 +71,7 @@ async fn flush_batches(signal: Rc<FlushSignal>, kv: Rc<Kv>) {
     loop {
         poll_fn(|context| signal.poll(context)).await;
         #[cfg(debug_assertions)]
-        kv.context.core.panic_points.strike(kvorum_member::core::panic_points::PanicPoint::Flusher);
+        kv.context.core.panic_points.strike(kvorum_member::core::PanicPoint::Flusher);
         kv.proposals.flush();
         kv.reads.flush();
     }

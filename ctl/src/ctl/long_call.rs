@@ -142,7 +142,7 @@ enum Answer {
 impl Answer {
     fn of(work: Work, report: Result<Option<MemberReport>, Error>) -> Self {
         match report {
-            Ok(Some(report)) if report.reports_maintenance => {
+            Ok(Some(report)) => {
                 let tasks = report.tasks.iter().filter(|task| work.includes(task.kind()));
                 let idle = tasks.map(|task| Duration::from_millis(task.idle_milliseconds)).min();
                 idle.map_or(Self::NotWorking, Self::Advanced)

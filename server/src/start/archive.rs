@@ -6,7 +6,7 @@ use kvorum_archive::OriginMark;
 use kvorum_archive::location::{Access, Location};
 use kvorum_config::Config;
 use kvorum_disk::{Marker, MemberFiles};
-use kvorum_member::archive::archived_data::ArchiveLookup;
+use kvorum_member::archive::ArchiveLookup;
 use kvorum_member::core::Core;
 
 use crate::start::StartError;

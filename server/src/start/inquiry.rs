@@ -9,7 +9,7 @@ use kvorum_cluster::addresses::SystemResolver;
 use kvorum_cluster::bootstrap::{self, BootstrapError, BootstrapPlan, InitialCluster};
 use kvorum_cluster::verdict::Archived;
 use kvorum_config::{ClusterState, Config};
-use kvorum_member::archive::archived_data::ArchiveLookup;
+use kvorum_member::archive::ArchiveLookup;
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use kvorum_peer::questions::{self, HttpPeers};

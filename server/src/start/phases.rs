@@ -13,21 +13,15 @@ use kvorum_cluster::lost_majority::Census;
 use kvorum_config::Config;
 use kvorum_disk::MemberFiles;
 use kvorum_front::worker_thread::WorkerOptions;
-use kvorum_member::archive::archive_thread::Destination;
-use kvorum_member::core::Core;
+use kvorum_member::archive::Destination;
 use kvorum_member::core::outages::{ClientTreatment, Outage};
-use kvorum_member::core::outgoing::Peers;
-use kvorum_member::housekeeping::Housekeeping;
-use kvorum_member::housekeeping::required_auth::RequiredAuth;
-use kvorum_member::integrity::corruption::{self, CoreView};
-use kvorum_member::integrity::repair::RepairFiles;
-use kvorum_member::integrity::replay_check;
+use kvorum_member::core::{Core, Peers};
+use kvorum_member::housekeeping::{Housekeeping, RequiredAuth};
+use kvorum_member::integrity::{self, CoreView, RepairFiles};
 use kvorum_member::process::huge_pages;
-use kvorum_member::recovery::misplaced_data::MisplacedDataCheck;
-use kvorum_member::replication::peer_bridge::PeerBridge;
-use kvorum_member::storage::background::BackendThread;
-use kvorum_member::storage::commits::run_until_applied;
-use kvorum_member::storage::values;
+use kvorum_member::recovery::MisplacedDataCheck;
+use kvorum_member::replication::PeerBridge;
+use kvorum_member::storage::{self, BackendThread, run_until_applied};
 use kvorum_net::listener::Listener;
 use kvorum_net::tls::IncomingTls;
 use kvorum_node::bootstrap::BOOTSTRAP_TERM;
@@ -163,9 +157,9 @@ impl<'a> Listening<'a> {
         let repair_files = RepairFiles::of(config);
         core.metrics.last_repair_time_seconds.set(repair_files.last_began());
         core.backend.record_size(opened.backend.generation().sizes());
-        core.machine().writer().set_backend_size(opened.backend.size_in_use_bytes());
+        core.locks.machine.lock().writer().set_backend_size(opened.backend.size_in_use_bytes());
         if config.store.auto_reclaim {
-            core.machine().writer().leave_quota_to_caller();
+            core.locks.machine.lock().writer().leave_quota_to_caller();
         }
 
         // Prepare the archive before the first entry is applied, so that the archiver misses no change.
@@ -203,7 +197,7 @@ impl<'a> Recovered<'a> {
 
         // As in etcd, the comparison happens before the log is applied. A member that has yet to confirm its keys makes
         // its own comparison, which does not cost its vote.
-        if opened.is_restart && config.feature_gates.initial_corrupt_check && !replay_check::is_unconfirmed(core) {
+        if opened.is_restart && config.feature_gates.initial_corrupt_check && !integrity::is_unconfirmed(core) {
             compare_with_others(core, dialer)?;
         }
 
@@ -266,7 +260,7 @@ impl Connected<'_> {
         running.start_compactions(config, &opened.backend)?;
         running.start_archive()?;
         running.watch_memory(config)?;
-        values::load_in_background(&core.reader, &core.lifecycle);
+        storage::load_values(&core.reader, &core.lifecycle);
 
         // Hand the ports, with the connections that have waited, to the connection threads. These serve the metrics
         // ports at once, and the client ports after `start_serving`.
@@ -327,7 +321,7 @@ fn warn_if_unreachable(config: &Config) {
 fn compare_with_others(core: &Arc<Core>, dialer: &Dialer) -> Result<(), StartError> {
     let view = CoreView::new(core, dialer, core.config.request_timeout);
     let failed = |error: &dyn fmt::Display| StartError::new("checkInitialHashKV failed", error);
-    blocking::wait_for(|| corruption::check_at_start(&view))
+    blocking::wait_for(|| integrity::check_at_start(&view))
         .map_err(|error| failed(&error))?
         .map_err(|error| failed(&error))
 }

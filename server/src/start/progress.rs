@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use kvorum_member::core::Core;
-use kvorum_member::integrity::repair;
-use kvorum_member::integrity::{replay_check, self_check};
+use kvorum_member::integrity;
 use kvorum_replica::stalls::Stuck;
 use kvorum_telemetry::progress::{self, Tasks};
 use tokio::sync::watch;
@@ -95,12 +94,12 @@ impl Activity {
 
         let applied = core.reader.applied_index().0;
         if core.leader().is_none() {
-            Self::waiting(&core.reason_for_no_leader())
-        } else if replay_check::is_unconfirmed(core) {
-            Self::waiting(&format!("{}; it has applied {applied} log entries", replay_check::UNCONFIRMED_TEXT))
-        } else if self_check::is_pending(core) {
-            Self::waiting(self_check::PENDING_TEXT)
-        } else if repair::awaits_promotion(core) {
+            Self::waiting(&core.peers.reason_for_no_leader(&core.reader.members()))
+        } else if integrity::is_unconfirmed(core) {
+            Self::waiting(&format!("{}; it has applied {applied} log entries", integrity::UNCONFIRMED_TEXT))
+        } else if integrity::is_comparison_pending(core) {
+            Self::waiting(integrity::COMPARISON_PENDING_TEXT)
+        } else if integrity::awaits_promotion(core) {
             Self::waiting(&format!("its repair ends when it votes again; it has applied {applied} log entries"))
         } else {
             Self::working(&format!("catching up with the leader: it has applied {applied} log entries"), Pace::Sound)

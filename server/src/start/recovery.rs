@@ -22,11 +22,9 @@ use kvorum_disk::snap::SnapDirectory;
 use kvorum_disk::wal::{Wal, WalMetadata};
 use kvorum_disk::{DiskError, FileSystem, Marker, MemberFiles, create_durable_directories};
 use kvorum_member::core::ReplicaParts;
-use kvorum_member::recovery::misplaced_data::Inquiry;
-use kvorum_member::space::defragmentation;
-use kvorum_member::storage::background::SnapshotPolicy;
-use kvorum_member::storage::folder_lock::FolderLock;
-use kvorum_member::storage::history::HistoryKeeper;
+use kvorum_member::recovery::Inquiry;
+use kvorum_member::space;
+use kvorum_member::storage::{FolderLock, HistoryKeeper, SnapshotPolicy};
 use kvorum_node::bootstrap::BootstrapMember;
 use kvorum_node::{Consensus, ConsensusConfig, LeaseTimers, RecoveredLog, RequestIds, Start};
 use kvorum_replica::durable::{self, FileRetention};
@@ -102,8 +100,7 @@ pub(super) fn open(config: &Config, allowed: Allowed, tasks: &Tasks) -> Result<(
     let backend = Arc::new(LmdbBackend::open_examined(backend, lmdb_options).map_err(StartError::of)?);
     drop(opening);
     kvorum_member::process::huge_pages::allow_if_large(backend.size_in_use_bytes());
-    defragmentation::shrink_at_start(&backend, config.files.bootstrap_defrag_threshold_megabytes)
-        .map_err(StartError::of)?;
+    space::shrink_at_start(&backend, config.files.bootstrap_defrag_threshold_megabytes).map_err(StartError::of)?;
 
     // Open the write-ahead log for appending, which repairs a torn last write. A new member creates its log.
     let snap = SnapDirectory::open(Arc::clone(&file_system), &config.snapshot_dir())

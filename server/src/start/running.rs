@@ -12,19 +12,16 @@ use kvorum_disk::LmdbBackend;
 use kvorum_front::accepting::Listeners;
 use kvorum_front::resources::Resources;
 use kvorum_front::worker_thread::{self, WorkerOptions};
-use kvorum_member::archive::archive_thread::{self, ArchiveThread};
-use kvorum_member::core::Core;
+use kvorum_member::archive::{ArchiveThread, flush};
+use kvorum_member::core::{Core, run_apply_thread, run_log_thread, run_raft_thread};
 use kvorum_member::forwarding::membership_changes;
 use kvorum_member::housekeeping::Housekeeping;
-use kvorum_member::integrity::damage;
-use kvorum_member::monitors::files_in_memory::MemoryDirectories;
-use kvorum_member::monitors::memory_watch;
-use kvorum_member::monitors::outlook::{Files, Observer};
-use kvorum_member::recovery::lost_files;
-use kvorum_member::replication::peer_bridge::PeerBridge;
-use kvorum_member::space::compaction;
-use kvorum_member::storage::background::BackendThread;
-use kvorum_member::storage::history::HistoryKeeper;
+use kvorum_member::integrity;
+use kvorum_member::monitors::{self, Files, MemoryDirectories, Observer};
+use kvorum_member::recovery::watch_own_files;
+use kvorum_member::replication::PeerBridge;
+use kvorum_member::space;
+use kvorum_member::storage::{BackendThread, HistoryKeeper};
 use tracing::info;
 
 use crate::start::client_port::PendingClientPort;
@@ -82,15 +79,15 @@ impl Running {
 
         self.start_thread("raft", |core| {
             scheduling::prefer_short_slices();
-            core.run_raft_thread();
+            run_raft_thread(core);
         })?;
         self.start_thread("apply", |core| {
             scheduling::prefer_short_slices();
-            core.run_apply_thread();
+            run_apply_thread(core);
         })?;
         self.log = Some(spawn(&self.core, "log", |core| {
             scheduling::prefer_short_slices();
-            core.run_log_thread();
+            run_log_thread(core);
         })?);
         Ok(())
     }
@@ -109,7 +106,7 @@ impl Running {
         let resources = Arc::clone(&self.resources);
         let directories = MemoryDirectories::find(config);
         self.start_thread("memory", move |core| {
-            memory_watch::run(core, &directories, &resources.defragmentation, &resources.dialer)
+            monitors::watch_memory(core, &directories, &resources.defragmentation, &resources.dialer)
         })
     }
 
@@ -125,10 +122,10 @@ impl Running {
         let folders = [config.member_dir(), config.effective_wal_dir(), config.snapshot_dir()];
         let begun = self.core.files.begin(&folders, backend);
         begun.map_err(|error| StartError::new("cannot open the folders of the data directory", error))?;
-        self.start_thread("own-files", lost_files::watch)?;
+        self.start_thread("own-files", watch_own_files)?;
 
         let backend = Arc::clone(backend);
-        self.start_thread("scrub", move |core| damage::watch(core, &backend))
+        self.start_thread("scrub", move |core| integrity::watch_for_damage(core, &backend))
     }
 
     /// Starts the thread that writes the archive. Does nothing without `--archive`.
@@ -144,12 +141,10 @@ impl Running {
         let limit = clamp(config.store.compaction_batch_limit).max(1);
         let pause = config.store.compaction_sleep_interval;
         let (backend, folder) = (Arc::clone(backend), config.member_dir());
-        self.start_thread("compaction", move |core| {
-            compaction::run_compactions(core, &backend, &folder, limit, pause)
-        })?;
+        self.start_thread("compaction", move |core| space::run_compactions(core, &backend, &folder, limit, pause))?;
         match config.store.auto_compaction {
             AutoCompaction::Off => Ok(()),
-            mode => self.start_thread("auto-compaction", move |core| compaction::run_auto_compaction(core, mode)),
+            mode => self.start_thread("auto-compaction", move |core| space::run_auto_compaction(core, mode)),
         }
     }
 
@@ -249,7 +244,7 @@ impl Running {
     /// If this member leads, waits briefly until the archive has all applied changes. Returns false if that timed out.
     fn flush_archive(&self) -> bool {
         let tap = self.archive.as_ref().and(self.core.archive.as_ref());
-        tap.is_none_or(|tap| blocking::wait_for(|| archive_thread::flush(tap)).unwrap_or(false))
+        tap.is_none_or(|tap| blocking::wait_for(|| flush(tap)).unwrap_or(false))
     }
 
     /// Waits for the log thread to end, and then ends the other threads in an order that loses no applied change.
@@ -290,7 +285,7 @@ impl Running {
             drop(backend.join());
         }
         // Threads that no stop waits for may keep the core a while longer. They must not keep the log locked.
-        self.core.log().close();
+        self.core.locks.log.lock().close();
 
         if let Some((files, _)) = self.outlook.take() {
             files.close(self.core.lifecycle.failure());

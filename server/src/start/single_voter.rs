@@ -8,8 +8,8 @@ use kvorum_base::urls::Url;
 use kvorum_config::Config;
 use kvorum_disk::LmdbBackend;
 use kvorum_member::core::{Core, Waiter};
-use kvorum_member::integrity::replay_check;
-use kvorum_member::storage::commits::run_until_applied;
+use kvorum_member::integrity;
+use kvorum_member::storage::run_until_applied;
 
 use crate::start::{StartError, assembly};
 
@@ -41,7 +41,7 @@ pub fn become_leader(
         run_until_applied(core, backend);
     }
 
-    replay_check::warn_if_unconfirmed(core);
+    integrity::warn_if_unconfirmed(core);
     core.propose_own(assembly::attributes(core.config.member_id, config, client_urls), Waiter::Nobody);
     if core.reader.cluster_version().is_none() {
         let version = InternalRaftRequest {

@@ -12,10 +12,8 @@ use kvorum_testkit::client::put_all;
 use tokio::sync::oneshot;
 
 use kvorum_server::embed;
-use kvorum_server::member::core::for_tests::LongestHolds;
-use kvorum_server::member::core::{Core, Waiter};
-use kvorum_server::member::forwarding::leases;
-use kvorum_server::member::forwarding::membership_changes;
+use kvorum_server::member::core::{Core, LongestHolds, Waiter};
+use kvorum_server::member::forwarding::{self, membership_changes};
 use kvorum_server::start::start;
 
 /// The longest time that a thread may compute while others wait for raft's lock.
@@ -45,7 +43,7 @@ fn raft_is_held_for_a_moment_while_entries_of_any_size_are_applied() {
     propose(InternalRaftRequest { delete_range: Some(everything), ..Default::default() });
 
     assert_eq!(core.reader.revision(), 1_003, "each request has a revision");
-    let LongestHolds { raft, machine } = core.longest_holds();
+    let LongestHolds { raft, machine } = core.locks.longest_holds();
     assert!(machine > RAFT_HELD_MAX, "the requests are large enough to be noticed: {machine:?}");
     assert!(raft < RAFT_HELD_MAX, "a thread held raft's lock for {raft:?} of processor time");
 }
@@ -90,7 +88,11 @@ fn renewals_wait_for_applied_entries_if_the_operator_wants_that() {
         let (renewed, result) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                renewed.send(runtime.block_on(leases::renew_as_leader(core, &[LeaseId(7)], WhileUndecided::Continues)))
+                renewed.send(runtime.block_on(forwarding::renew_as_leader(
+                    core,
+                    &[LeaseId(7)],
+                    WhileUndecided::Continues,
+                )))
             });
             if is_fast {
                 assert_eq!(result.recv(), Ok(Ok(vec![RenewalOutcome::Renewed { ttl_seconds: 100 }])));
@@ -104,7 +106,7 @@ fn renewals_wait_for_applied_entries_if_the_operator_wants_that() {
     }
 }
 
-/// Members of etcd and of the third release take any answer as final.
+/// Members of etcd take any answer as final.
 #[test]
 fn a_member_that_does_not_ask_again_waits_until_its_leases_are_decided() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -126,14 +128,14 @@ fn a_member_that_does_not_ask_again_waits_until_its_leases_are_decided() {
         std::thread::yield_now();
     }
     assert_eq!(
-        runtime.block_on(leases::renew_as_leader(core, &[LeaseId(7), LeaseId(8)], WhileUndecided::Continues)),
+        runtime.block_on(forwarding::renew_as_leader(core, &[LeaseId(7), LeaseId(8)], WhileUndecided::Continues)),
         Ok(vec![RenewalOutcome::Undecided, RenewalOutcome::Renewed { ttl_seconds: 100 }])
     );
     let apply = async { resume_applying() };
     // `join` polls the renewals first.
     let renewed = runtime
         .block_on(futures_util::future::join(
-            leases::renew_as_leader(core, &[LeaseId(7), LeaseId(8)], WhileUndecided::Blocks),
+            forwarding::renew_as_leader(core, &[LeaseId(7), LeaseId(8)], WhileUndecided::Blocks),
             apply,
         ))
         .0;

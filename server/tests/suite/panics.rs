@@ -12,8 +12,7 @@ use kvorum_api::etcdserverpb::{InternalRaftRequest, PutRequest, WatchCreateReque
 use tokio_stream::StreamExt;
 
 use kvorum_server::embed;
-use kvorum_server::member::core::panic_points::PanicPoint;
-use kvorum_server::member::core::{Core, Waiter};
+use kvorum_server::member::core::{Core, PanicPoint, Waiter};
 use kvorum_server::start::{Running, start};
 
 /// A member with one connection thread. Its data is deleted when the folder is dropped.

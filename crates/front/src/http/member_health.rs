@@ -3,7 +3,7 @@
 use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_member::core::Core;
 use kvorum_member::core::outages::ClientTreatment;
-use kvorum_member::diagnosis::metrics_page;
+use kvorum_member::diagnosis::render_metrics;
 use kvorum_telemetry::metrics::Metrics;
 
 use super::pages::{HealthSource, Unhealthy};
@@ -20,7 +20,7 @@ impl HealthSource for Core {
     }
 
     fn unusable_files(&self) -> Option<String> {
-        self.lost_files_text().or_else(|| self.damage_text().map(str::to_owned))
+        self.files.loss_text().or_else(|| self.lifecycle.damage_text().map(str::to_owned))
     }
 
     fn alarms(&self) -> Vec<&'static str> {
@@ -29,7 +29,7 @@ impl HealthSource for Core {
 
     async fn linearizable_read(&self) -> Result<(), Unhealthy> {
         // Reads need no disk, so by themselves they say nothing about writes.
-        if let Some(reason) = self.stuck() {
+        if let Some(reason) = self.unusable_files().or_else(|| self.raft().stuck().map(|stuck| stuck.to_string())) {
             return Err(Unhealthy::Stuck(reason));
         }
         let outages = &self.lifecycle.outages;
@@ -59,7 +59,7 @@ impl HealthSource for Core {
     }
 
     fn metrics_page(&self, metrics: &Metrics) -> String {
-        metrics_page::render(self, metrics)
+        render_metrics(self, metrics)
     }
 }
 

@@ -14,7 +14,7 @@ use kvorum_api::etcdserverpb::{
 use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Authenticator, Signer, passwords};
 use kvorum_member::core::Core;
-use kvorum_member::diagnosis::role_risks;
+use kvorum_member::diagnosis::{grant_refusal, may_be_mixed};
 use kvorum_store::{AUTH_NAME_BYTES_MAX, Applied, Reply, Token, TokenChange};
 
 use crate::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};
@@ -63,7 +63,9 @@ pub async fn answer(
     };
 
     check_names(&request)?;
-    if matches!(method, M::UserAdd | M::UserGrantRole | M::RoleAdd | M::RoleGrantPermission) && core.is_auth_full() {
+    if matches!(method, M::UserAdd | M::UserGrantRole | M::RoleAdd | M::RoleGrantPermission)
+        && core.quota().is_auth_full()
+    {
         return Err(EtcdError::NoSpace.into());
     }
     if matches!(method, M::UserAdd | M::UserChangePassword) {
@@ -82,7 +84,7 @@ pub async fn answer(
 /// Refuses a grant after which another member might keep a right that this member removes. Members that disagree about
 /// a right to write would apply different writes.
 async fn check_unambiguous(core: &Core, call: &Call, grant: &AuthRoleGrantPermissionRequest) -> Result<(), Status> {
-    if !role_risks::may_be_mixed(core) {
+    if !may_be_mixed(core) {
         return Ok(());
     }
 
@@ -90,7 +92,7 @@ async fn check_unambiguous(core: &Core, call: &Call, grant: &AuthRoleGrantPermis
     // applying the entry refuses that caller.
     linearize(core).await?;
     let is_admin = core.reader.auth().check_admin(call.caller()).is_ok();
-    match role_risks::refusal(core, grant) {
+    match grant_refusal(core, grant) {
         Some(refusal) if is_admin => Err(Status::new(Code::FailedPrecondition, refusal)),
         _ => Ok(()),
     }
@@ -191,7 +193,7 @@ async fn authenticate_locally(core: &Core, call: &Call, login: &AuthenticateRequ
 
     let token = {
         // While the machine is locked, no entry changes the password or ends tokens.
-        let machine = core.idle_machine().filter(|_| core.reader.auth().revision() == auth.revision());
+        let machine = core.locks.machine.try_lock().filter(|_| core.reader.auth().revision() == auth.revision());
         let _machine = machine.ok_or(EtcdError::RequestTooManyRequests)?;
         let index = core.reader.applied_index().0.saturating_sub(1);
         let token = Token(format!("{}.{index}", core.authenticator.token_prefix()).into());

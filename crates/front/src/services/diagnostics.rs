@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use kvorum_api::kvorumpb::{
     ActivityRequest, ActivityResponse, DiagnoseRequest, DiagnoseResponse, ExamineRequest, ExamineResponse,
-    MemberActivity, MemberReport, MemberVitals, ReportRequest, ReportResponse, SlowRequest, SlowRequestsRequest,
+    MemberActivity, MemberVitals, ReportRequest, ReportResponse, SlowRequest, SlowRequestsRequest,
     SlowRequestsResponse,
 };
 use kvorum_api::{Code, GrpcMethod};
+use kvorum_diagnosis as diagnosis;
 use kvorum_member::core::Core;
-use kvorum_member::diagnosis::{diagnostics, metrics_page, reports};
+use kvorum_member::diagnosis::{diagnostics, render_metrics, reports};
 use kvorum_peer::Dialer;
-use kvorum_telemetry::diagnosis;
 
 use super::shared_answers::SharedAnswers;
 use crate::transport::{Status, decode, frame_of};
@@ -81,7 +81,7 @@ impl Diagnostics<'_> {
             }];
             let settings = self.core.config.shown_settings.clone();
             let metrics =
-                if request.wants_metrics { metrics_page::render(self.core, &self.core.metrics) } else { String::new() };
+                if request.wants_metrics { render_metrics(self.core, &self.core.metrics) } else { String::new() };
             let header = self.core.current_header();
             Ok(frame_of(&ReportResponse { header, reports, settings, metrics, vitals: Vec::new() }))
         };
@@ -106,13 +106,7 @@ impl Diagnostics<'_> {
         let is_in_doubt = self.may_have_old_users();
         let own = reports::auth_revision(self.core);
         Box::pin(reports::complete(self.core, self.dialer, &mut request.reports)).await;
-        // Older versions do not tell their revision.
-        let is_current = self.core.lifecycle.is_ready() && self.core.leader().is_some();
-        let is_older = |report: &MemberReport| {
-            report.is_partial && report.activity.as_ref().is_some_and(|activity| activity.unavailable.is_empty())
-        };
-        let may_refuse = |report: &MemberReport| report.auth_revision > own || (is_older(report) && !is_current);
-        if is_in_doubt && request.reports[given..].iter().any(may_refuse) {
+        if is_in_doubt && request.reports[given..].iter().any(|report| report.auth_revision > own) {
             return Err(Status::new(Code::Unavailable, OLD_USERS));
         }
         let examined = diagnosis::examine(self.core.config.cluster_id, request);

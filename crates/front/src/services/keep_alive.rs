@@ -17,7 +17,7 @@ use bytes::Bytes;
 use kvorum_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use kvorum_api::{EtcdError, LeaseId};
 use kvorum_auth::Identity;
-use kvorum_member::forwarding::leases::RenewalForwarder;
+use kvorum_member::forwarding::RenewalForwarder;
 use kvorum_store::Access;
 use kvorum_telemetry::activity::Load;
 use tokio::sync::{Semaphore, SemaphorePermit};

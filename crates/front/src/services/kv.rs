@@ -105,7 +105,7 @@ struct WriteRequest {
     is_physical: bool,
     /// What the operations of nested transactions take once they are decoded.
     nested_bytes: usize,
-    /// What the write adds to the store at most, for [`Core::has_room`].
+    /// What the write adds to the store at most, for [`Core::quota`].
     cost: u64,
 }
 
@@ -171,7 +171,7 @@ impl Kv {
         let request: PutRequest = decode(&message)?;
         check_put(&request)?;
         let cost = put_cost(&request);
-        if !self.context.core.has_room(cost) {
+        if !self.context.core.quota().has_room(cost) {
             self.context.callers.check_keys(call, Access::Write, &request.key, &[])?;
             return Ok(Work::NoSpace(cost, message));
         }
@@ -196,7 +196,7 @@ impl Kv {
         }
 
         let cost = txn_cost(&request);
-        if !self.context.core.has_room(cost) {
+        if !self.context.core.quota().has_room(cost) {
             self.context.callers.check_txn(call, &request)?;
             return Ok(Work::NoSpace(cost, message.clone()));
         }
@@ -319,7 +319,7 @@ impl Kv {
             let CallContext { core, replies, .. } = &*this.context;
             let mut room = pin!(async {
                 let grant = grant.await;
-                if !core.has_room(cost) {
+                if !core.quota().has_room(cost) {
                     Box::pin(wait_for_room(core, cost)).await?;
                 }
                 Ok::<_, EtcdError>(grant)

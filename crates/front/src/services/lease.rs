@@ -13,7 +13,7 @@ use kvorum_api::etcdserverpb::{
 use kvorum_api::kvorumpb::{FirstLeaseKeysRequest, FirstLeaseKeysResponse, FirstLeasesResponse};
 use kvorum_api::{EtcdError, LeaseId};
 use kvorum_member::core::Core;
-use kvorum_member::forwarding::leases::times;
+use kvorum_member::forwarding::lease_times;
 use kvorum_peer::Dialer;
 use kvorum_store::{Access, Reply, quota_cost};
 
@@ -35,7 +35,7 @@ pub async fn grant(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, St
     }
     let request = InternalRaftRequest { lease_grant: Some(grant), ..InternalRaftRequest::default() };
     let cost = quota_cost(&request);
-    if !core.has_room(cost) {
+    if !core.quota().has_room(cost) {
         wait_for_room(core, cost).await?;
     }
     let applied = exactly_once::propose(core, call, request).await?;
@@ -70,7 +70,7 @@ pub async fn time_to_live(
     let began = core.now();
     let _turn = if list_bytes >= LONG_KEY_LIST_BYTES_MIN { Some(long_key_list_turn.lock().await) } else { None };
 
-    let found = times(core, dialer, began, &request).await?;
+    let found = lease_times(core, dialer, began, &request).await?;
     if request.keys {
         // A long list of keys is not checked and encoded if the client has left while it was collected.
         tokio::task::yield_now().await;

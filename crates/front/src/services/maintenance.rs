@@ -14,8 +14,8 @@ use kvorum_api::{Code, ETCD_VERSION, MemberId};
 use kvorum_base::instruments::Histogram;
 use kvorum_member::core::Core;
 use kvorum_member::forwarding::membership_changes;
-use kvorum_member::space::defragmentation::Defragmentation;
-use kvorum_member::storage::hashes::HashLimiter;
+use kvorum_member::space::Defragmentation;
+use kvorum_member::storage::HashLimiter;
 use kvorum_store::{HASH_STEP_RECORDS, Reply};
 use kvorum_telemetry::progress::{Task, TaskKind};
 
@@ -31,8 +31,8 @@ pub fn status(core: &Core, call: &Call) -> Result<Bytes, Status> {
     if core.leader().is_none() {
         errors.push(kvorum_api::EtcdError::NoLeader.text().to_owned());
     }
-    errors.extend(core.lost_files_text());
-    errors.extend(core.damage_text().map(str::to_owned));
+    errors.extend(core.files.loss_text());
+    errors.extend(core.lifecycle.damage_text().map(str::to_owned));
     errors.extend(core.reader.alarms().iter().map(alarm_text));
     let is_admin = || core.reader.auth_generation() == 0 || core.reader.auth().check_admin(call.caller()).is_ok();
     if let Some(largest) = core.quota_alarm.largest_prefixes().filter(|largest| !largest.is_empty())
@@ -46,14 +46,14 @@ pub fn status(core: &Core, call: &Call) -> Result<Bytes, Status> {
         db_size: i64::try_from(core.backend.total_bytes()).unwrap_or(i64::MAX),
         leader: MemberId::to_wire(core.leader()),
         raft_index: core.status.commit_index().0,
-        raft_term: core.term().0,
+        raft_term: core.status.term().0,
         raft_applied_index: core.reader.applied_index().0,
         errors,
         db_size_in_use: i64::try_from(core.backend.in_use_bytes()).unwrap_or(i64::MAX),
         is_learner: core.status.is_learner(),
         storage_version: core.reader.storage_version().unwrap_or_default(),
         // etcd reports the flag's value, which is negative if there is no quota.
-        db_size_quota: core.reported_quota(),
+        db_size_quota: core.quota().reported(),
         downgrade_info: Some(DowngradeInfo {
             enabled: membership.downgrade.enabled,
             target_version: membership.downgrade.target_version.clone(),
@@ -106,7 +106,7 @@ struct HashProgress {
 
 impl HashProgress {
     fn begin(core: &Core) -> Self {
-        Self { task: core.records.tasks.begin(TaskKind::HashingForClient), records: core.estimated_records() }
+        Self { task: core.records.tasks.begin(TaskKind::HashingForClient), records: core.reader.estimated_records() }
     }
 
     /// The store asks before each step whether it should continue.

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use kvorum_api::etcdserverpb::{ResponseHeader, SnapshotResponse};
 use kvorum_api::{Code, EtcdError, SnapshotOptions};
 use kvorum_disk::bolt::snapshot::RunningDigest;
+use kvorum_member::SNAPSHOT_BLOB_BYTES;
 use kvorum_member::core::Core;
 use kvorum_member::core::outages::Outage;
-use kvorum_member::limits::SNAPSHOT_BLOB_BYTES;
-use kvorum_member::storage::database_copies::{CopyEvent, Databases};
+use kvorum_member::storage::{CopyEvent, Databases};
 use kvorum_store::Member;
 use kvorum_telemetry::progress::TaskKind;
 
@@ -108,7 +108,7 @@ async fn send_copy(
     mut header: Option<ResponseHeader>,
     stream: &mut ServerStream<'_>,
 ) -> Result<(), StreamAborted> {
-    let mut copy = databases.copy(core.records.tasks.begin(TaskKind::SendingSnapshot), core.estimated_records());
+    let mut copy = databases.copy(core.records.tasks.begin(TaskKind::SendingSnapshot), core.reader.estimated_records());
     let mut sending = None;
     loop {
         let event = stream.unless_aborted(copy.recv()).await?;

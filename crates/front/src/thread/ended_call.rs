@@ -186,7 +186,7 @@ impl<'a> EndedCall<'a> {
     }
 
     fn remember(&self, load: &Load) {
-        let now = self.core.exact_time(self.record.began + self.took).rounded_down();
+        let now = self.core.clock.exact_time(self.record.began + self.took).rounded_down();
         let slowest = &self.core.records.activity.slowest;
         if !slowest.lock().would_keep(now, self.method, load.microseconds) {
             return;
@@ -213,7 +213,7 @@ impl<'a> EndedCall<'a> {
     fn times(&self) -> Slow {
         let record = self.record;
         let waited = &self.record.waited;
-        let began = self.core.exact_time(record.began);
+        let began = self.core.clock.exact_time(record.began);
         // In whole microseconds, as the others.
         let took = (began + self.took) - began;
         let is_login = self.method == GrpcMethod::Authenticate;

@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use kvorum_api::EtcdError;
 use kvorum_member::core::{Core, Waiter};
-use kvorum_member::reclaim;
+use kvorum_member::space;
 use kvorum_replica::requests::Proposal;
 use kvorum_telemetry::audit::Requester;
 use slab::Slab;
@@ -42,7 +42,7 @@ impl<T> Proposals<T> {
             self.requesters.borrow_mut().push((id, requester));
         }
         let waiter = Waiter::Slot { worker: self.worker, slot: self.waiting.borrow_mut().insert(call) };
-        self.gathered.borrow_mut().push(Proposal { id, data, deadline: self.core.deadline_at(deadline), waiter });
+        self.gathered.borrow_mut().push(Proposal { id, data, deadline: self.core.clock.deadline_at(deadline), waiter });
         self.flush.set();
     }
 
@@ -83,7 +83,7 @@ impl<T> Proposals<T> {
 /// Makes room for a request of this cost if the member may, and otherwise proposes its NOSPACE alarm. While the member
 /// is checking whether its lack of space lasts, that check proposes the alarm instead.
 pub async fn wait_for_room(core: &Core, cost: u64) -> Result<(), EtcdError> {
-    if reclaim::make_room(core, cost).await {
+    if space::make_room(core, cost).await {
         return Ok(());
     }
     core.quota_alarm.record_refused(cost);

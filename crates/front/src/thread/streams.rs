@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_api::{Code, EtcdError};
-use kvorum_member::core::Core;
-use kvorum_member::core::lifecycle::Lifecycle;
+use kvorum_member::core::{Core, Lifecycle};
 use kvorum_telemetry::activity::Load;
 
 use super::replies::Replies;

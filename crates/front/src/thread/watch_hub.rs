@@ -45,7 +45,7 @@ impl HeaderSource for CoreHeader {
 
     fn raft_term(&self) -> u64 {
         #[cfg(debug_assertions)]
-        self.0.panic_points.strike(kvorum_member::core::panic_points::PanicPoint::WatchHeader);
-        self.0.term().0
+        self.0.panic_points.strike(kvorum_member::core::PanicPoint::WatchHeader);
+        self.0.status.term().0
     }
 }

@@ -8,7 +8,7 @@ use prost::Message as _;
 use super::Findings;
 use crate::start::folders::free_bytes;
 use kvorum_config::Config;
-use kvorum_member::core::archive_tap::ArchiveTap;
+use kvorum_member::core::ArchiveTap;
 
 /// The size of the header of an LMDB page.
 const PAGE_HEADER_BYTES: u64 = 16;

@@ -12,7 +12,7 @@ use kvorum_cluster::bootstrap::{self, BootstrapError};
 use kvorum_config::machine::{check_log_output, check_writable, folder_of};
 use kvorum_config::{Config, Failure, Misconfiguration, Mistake, Notice, Rejection, similar_flag};
 use kvorum_disk::{Marker, MemberFiles};
-use kvorum_member::housekeeping::required_auth::RequiredAuth;
+use kvorum_member::housekeeping::RequiredAuth;
 use kvorum_telemetry::log::{Level, LogOutput, Value};
 
 use super::{Findings, Severity};

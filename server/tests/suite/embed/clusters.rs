@@ -264,7 +264,7 @@ fn a_leader_that_stops_waits_until_its_successor_is_elected() {
         cluster.agree().await;
         let core = cluster.members[cluster.leader().await].core();
         // Its vote does not become durable, so the election lasts.
-        let slow_disk = core.log();
+        let slow_disk = core.locks.log.lock();
         let stopping = std::sync::Arc::clone(core);
         let mut transfer = tokio::task::spawn_blocking(move || transfer_leadership_before_stop(&stopping));
         until_value("the leader is lost", || core.leader(), Option::is_none).await;
@@ -316,7 +316,7 @@ fn a_lagging_follower_hides_lease_keys_that_the_caller_may_not_read() {
         };
         ask(follower.client()).await.expect("a task").expect("the lease has no keys");
         // From now on the follower cannot apply new entries.
-        let log = follower.core().log();
+        let log = follower.core().locks.log.lock();
         let secret = with_token(leased("secret", lease), &root);
         cluster.client(leader).kv().put(secret).await.expect("the other two members are a quorum");
         let mut asking = ask(follower.client());

@@ -44,7 +44,7 @@ fn a_stop_does_not_wait_for_a_paused_compaction() {
         let last = write(&client, 300).await;
         client.compact(last, false).await.expect("the compaction succeeds");
         // `Blocked` means that the compaction thread has started and has more than one step left.
-        let step = || member.core().machine().writer().compaction_step(1).expect("the backend is read");
+        let step = || member.core().locks.machine.lock().writer().compaction_step(1).expect("the backend is read");
         until_value("the compaction is blocked", step, |step| *step == CompactionStep::Blocked).await;
         let (stopped, is_stopped) = tokio::sync::oneshot::channel();
         std::thread::spawn(move || {
@@ -163,7 +163,7 @@ fn a_physical_compaction_waits_for_a_reply_that_is_being_read() {
                 assert!(kvs.iter().all(|kv| kv.value[0] == b'a'));
                 values += kvs.len();
                 if values <= 2 {
-                    let mut machine = member.core().machine();
+                    let mut machine = member.core().locks.machine.lock();
                     let mut steps =
                         (0..1000).map(|_| machine.writer().compaction_step(1000).expect("the backend is read"));
                     assert!(steps.all(|step| matches!(step, CompactionStep::Quick | CompactionStep::Blocked)));

@@ -17,7 +17,7 @@ fn waiting_proposals_are_bounded_in_bytes() {
         client.put("before", "1").await;
         let value = "v".repeat(3_000);
         // The holder of the log lock commits, and this test commits nothing.
-        let log = member.core().log();
+        let log = member.core().locks.log.lock();
         let mut waiting = Vec::new();
         // The fourth proposal exceeds the limit and is the last to be accepted.
         for number in 0..4 {

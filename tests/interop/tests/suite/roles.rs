@@ -118,18 +118,14 @@ async fn a_migration_names_the_role_at_risk_and_refuses_its_grant() {
 }
 
 #[tokio::test]
-async fn the_refusal_holds_beside_earlier_releases_until_all_are_recent() {
-    let Some(fourth) = tools::or_skip(Release::of_commit("6107341b").programs()) else { return };
-    let Some(recent) = tools::or_skip(Release::of_commit("9dac23fd").programs()) else { return };
-    let (fourth, recent) = (Program::new("fourth", &fourth.server), Program::new("recent", &recent.server));
-    let mut cluster = Cluster::bootstrap(&[&kvorum(), &fourth, &recent], &[]).await;
-    add_roles(&cluster.members[1]);
-    check_refusal(&cluster.members[0], &cluster.members[1]);
-
-    upgrade(&mut cluster.members[1]);
+async fn nothing_is_refused_beside_the_last_release() {
+    let Some(previous) = tools::or_skip(Release::previous().programs()) else { return };
+    let cluster = Cluster::bootstrap(&[&kvorum(), &Program::new("previous", &previous.server)], &[]).await;
     let own = &cluster.members[0];
+    add_roles(own);
+
     let narrow = || Some(grant(own, RISKY, "read a")).filter(|outcome| outcome.code == 0).ok_or("it is refused");
-    until("the peer's new release is known", async || narrow()).await;
+    until("the peer's release is known", async || narrow()).await;
     check_named(&ctl(own, "why"), false);
 }
 
