@@ -7,29 +7,28 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all, select_ok};
+use futures_util::future::{join_all, select_ok};
 use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb;
 use kvorum_api::kvorumpb::{
-    ActivityRequest, ActivityResponse, Contact, ContactFailure, DuplicateMember, FailureKind, LastError, LockQueue,
-    MemberReport, Position, ReportRequest, ReportResponse, SlowRequestsRequest, SlowRequestsResponse, Stall,
+    ActivityRequest, Contact, ContactFailure, DuplicateMember, FailureKind, LastError, LockQueue, MemberReport,
+    Position, ReportRequest, ReportResponse, SlowRequestsRequest, Stall,
 };
 use kvorum_base::ids::to_hex;
 use kvorum_base::urls::Url;
+use kvorum_diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, considered_requests};
 use kvorum_peer::Dialer;
 use kvorum_peer::metrics::PeerMetrics;
 use kvorum_replica::stalls::Stuck;
-use kvorum_store::Member;
-use kvorum_telemetry::diagnosis::{SLOW_REQUESTS_AGE_SECONDS_MAX, SLOW_REQUESTS_MAX, considered_requests};
+use kvorum_store::{Member, Membership};
 use kvorum_telemetry::limits::{DISCONNECTIONS_AGE_MAX, MISCONFIGURATIONS_MAX};
 use prost::Message as _;
 
 use crate::core::Core;
 use crate::core::outages::Outage;
 use crate::diagnosis::diagnostics::{self, ANSWER_TIME_MAX, NoAnswer};
-use crate::diagnosis::role_risks;
+use crate::diagnosis::{role_risks, space_use};
 use crate::integrity::repair;
-use crate::space::quota_recovery;
 
 /// How long a member may take to send its report before the other members are asked to relay the request.
 const RELAY_DELAY: Duration = Duration::from_millis(300);
@@ -43,13 +42,6 @@ const RESOLVED_MAX: usize = 4;
 
 const POSITION_ATTEMPTS_MAX: usize = 20;
 
-const SLOW_REQUESTS: SlowRequestsRequest = SlowRequestsRequest {
-    limit: SLOW_REQUESTS_MAX,
-    only_this_member: true,
-    age_seconds_max: SLOW_REQUESTS_AGE_SECONDS_MAX,
-    accept_recent: false,
-};
-
 /// The request of the peer method `Relay`, which asks its recipient to fetch the report of `member_id`. The answer is a
 /// [`ReportResponse`].
 #[derive(prost::Message)]
@@ -62,7 +54,7 @@ struct RelayRequest {
 pub async fn own(core: &Core) -> MemberReport {
     let mut activity = diagnostics::activity(core, &ActivityRequest::default()).await;
     let (largest_prefixes, history_size) =
-        tokio::join!(quota_recovery::largest_prefixes(core), quota_recovery::history_size(core));
+        tokio::join!(space_use::largest_prefixes(core), space_use::history_size(core.reader.clone()));
     let position = position(core).await;
     let (leader, leaderless_milliseconds) = core.status.leader_or_time_without(core.now());
     activity.leader = MemberId::to_wire(leader);
@@ -78,14 +70,15 @@ pub async fn own(core: &Core) -> MemberReport {
     let (machine_network_bytes, network_bytes) = diagnostics::network_bytes(core);
     let most_connected = core.records.activity.most_connected();
     let last_entry = core.raft().consensus().last_position();
-    let all_recent = SlowRequestsRequest { limit: u32::MAX, ..SLOW_REQUESTS };
+    let all_recent =
+        SlowRequestsRequest { limit: u32::MAX, age_seconds_max: SLOW_REQUESTS_AGE_SECONDS_MAX, ..Default::default() };
     let recent_slow_requests = diagnostics::slow_requests(core, &all_recent);
 
     let mut report = MemberReport {
         cluster_id: core.config.cluster_id,
         activity: Some(activity),
         slow_requests: considered_requests(&recent_slow_requests),
-        term: core.term().0,
+        term: core.status.term().0,
         members: core.reader.members().members.values().map(listed).collect(),
         leaderless_milliseconds,
         leader_transfers: core.status.transfers.count_within(period).into(),
@@ -105,13 +98,12 @@ pub async fn own(core: &Core) -> MemberReport {
         ],
         outlook: Some(core.records.outlook.report_with_pauses(kvorum_telemetry::unix_now())),
         largest_prefixes,
-        has_reliable_prefixes: true,
         history_size,
         keys: core.reader.statistics().keys,
         compact_revision: core.reader.compact_revision().max(0),
         has_auto_compaction: core.config.store.has_auto_compaction(),
         reclaims_history: core.config.store.auto_reclaim,
-        recent_sync_microseconds: u64::try_from(core.sync_time().as_micros()).unwrap_or(u64::MAX),
+        recent_sync_microseconds: u64::try_from(core.clock.sync_time().as_micros()).unwrap_or(u64::MAX),
         auth_revision: auth_revision(core),
         is_not_serving: core.lifecycle.outages.first().is_some_and(|outage| outage != Outage::DamagedDatabase),
         is_forced: core.config.cluster.force_new_cluster,
@@ -124,12 +116,10 @@ pub async fn own(core: &Core) -> MemberReport {
         lost_files: core.files.loss().map(|loss| loss.to_string()).unwrap_or_default(),
         damage: core.lifecycle.damage().unwrap_or_default().to_owned(),
         lacks_checksums: core.files.database().is_some_and(|database| !database.has_checksums()),
-        reports_maintenance: true,
         tasks: core.records.tasks.report(),
         warnings: kvorum_telemetry::log::recent_warnings(),
-        has_plain_warnings: true,
         last_repair: repair::last(core),
-        repairing_members: repair::repairing_members(core),
+        repairing_members: repair::repairing_members(&core.reader.members()),
         interventions: core.records.activity.interventions.report(core.now()),
         lock_queues: lock_queues(core),
         further_settings: core.config.compared_settings.clone(),
@@ -142,11 +132,16 @@ pub async fn own(core: &Core) -> MemberReport {
         last_log_index: last_entry.index.0,
         data_dir: core.config.data_dir.display().to_string(),
         archive: core.archive.as_ref().map(|archive| archive.state()),
+        // Without these, release 0.4 ignores parts of the report.
+        has_reliable_prefixes: true,
+        reports_maintenance: true,
+        has_plain_warnings: true,
         ..MemberReport::default()
     };
 
-    core.peer_metrics().iter().for_each(|peer| add_contact(&mut report, peer));
-    join_all(report.contact_failures.iter_mut().map(|failure| add_resolved(core, failure))).await;
+    core.peers.metrics().iter().for_each(|peer| add_contact(&mut report, peer));
+    let members = core.reader.members();
+    join_all(report.contact_failures.iter_mut().map(|failure| add_resolved(&members, failure))).await;
     core.records.activity.fill_watchers(&mut report);
     role_risks::fill(core, &mut report);
     core.records.outlook.others.lock().fill(core.now(), &mut report);
@@ -166,7 +161,7 @@ pub async fn of_other_leader(core: &Core, dialer: &Dialer) -> Option<MemberRepor
 /// entry, so this returns `None` if the lock stays busy.
 async fn position(core: &Core) -> Option<Position> {
     for _ in 0..POSITION_ATTEMPTS_MAX {
-        if let Some(_machine) = core.idle_machine() {
+        if let Some(_machine) = core.locks.machine.try_lock() {
             return Some(Position { index: core.reader.applied_index().0, revision: core.reader.revision() });
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -217,8 +212,7 @@ fn add_contact(report: &mut MemberReport, peer: &PeerMetrics) {
 }
 
 /// Looks up the host name of a member that cannot be reached: on this machine, the name may lead to an old address.
-async fn add_resolved(core: &Core, failure: &mut ContactFailure) {
-    let members = core.reader.members();
+async fn add_resolved(members: &Membership, failure: &mut ContactFailure) {
     let urls = members.members.get(&MemberId(failure.member_id)).into_iter().flat_map(|member| &member.peer_urls);
     let has_name = |url: &Url| url.socket_path().is_none() && url.host().parse::<IpAddr>().is_err();
     let Some(url) = urls.filter_map(|url| Url::parse(url).ok()).find(has_name) else { return };
@@ -291,8 +285,10 @@ async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&M
 
     match direct {
         Ok(report) => report,
-        Err(reason) if is_relay_over => without_answer(core, member, &reason),
-        Err(reason) => relayed.await.ok().flatten().unwrap_or_else(|| without_answer(core, member, &reason)),
+        Err(reason) if is_relay_over => without_answer(core.config.cluster_id, member, &reason),
+        Err(reason) => {
+            relayed.await.ok().flatten().unwrap_or_else(|| without_answer(core.config.cluster_id, member, &reason))
+        }
     }
 }
 
@@ -301,7 +297,7 @@ async fn ask_any_way(core: &Core, dialer: &Dialer, member: &Member, others: &[&M
 async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberReport, NoAnswer> {
     let report = match diagnostics::ask(core, dialer, member, "Report", &ReportRequest::default()).await {
         Ok(ReportResponse { mut reports, .. }) => reports.pop().unwrap_or_default(),
-        Err(NoAnswer::NoDiagnostics) => ask_older(core, dialer, member).await?,
+        Err(reason @ NoAnswer::NoDiagnostics) => without_answer(core.config.cluster_id, member, &reason),
         // The peer port of a starting member fails all requests for diagnostics.
         Err(reason) if reason.kind() == FailureKind::Broken => {
             return Err(diagnostics::ask_about_disk(dialer, member).await.unwrap_or(reason));
@@ -317,33 +313,11 @@ async fn ask(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberRepo
     Ok(report)
 }
 
-/// Builds a partial report for a member that lacks the peer method `Report`, from its activity and slow requests.
-async fn ask_older(core: &Core, dialer: &Dialer, member: &Member) -> Result<MemberReport, NoAnswer> {
-    let (activity, slow) = join(
-        diagnostics::ask(core, dialer, member, "Activity", &ActivityRequest::default()),
-        diagnostics::ask(core, dialer, member, "SlowRequests", &SLOW_REQUESTS),
-    )
-    .await;
-    match activity {
-        Ok(ActivityResponse { header, mut members }) => Ok(MemberReport {
-            cluster_id: core.config.cluster_id,
-            activity: members.pop(),
-            slow_requests: slow.map_or_else(|_| Vec::new(), |slow: SlowRequestsResponse| slow.requests),
-            term: header.map_or(0, |header| header.raft_term),
-            is_partial: true,
-            ..MemberReport::default()
-        }),
-        Err(reason @ NoAnswer::NoDiagnostics) => Ok(without_answer(core, member, &reason)),
-        Err(reason) => Err(reason),
-    }
-}
-
-fn without_answer(core: &Core, member: &Member, reason: &NoAnswer) -> MemberReport {
+fn without_answer(cluster_id: u64, member: &Member, reason: &NoAnswer) -> MemberReport {
     MemberReport {
-        cluster_id: core.config.cluster_id,
+        cluster_id,
         activity: Some(reason.activity_of(member)),
         unavailable_kind: reason.kind().into(),
-        is_partial: true,
         ..MemberReport::default()
     }
 }
@@ -351,7 +325,12 @@ fn without_answer(core: &Core, member: &Member, reason: &NoAnswer) -> MemberRepo
 /// Answers a diagnostics request of another member. `None` for an unknown method or an invalid request.
 ///
 /// `dialer` is `None` while this member starts or stops; it then relays no request.
-pub async fn answer(core: &Core, dialer: Option<&Dialer>, method: &str, request: bytes::Bytes) -> Option<Vec<u8>> {
+pub(crate) async fn answer(
+    core: &Core,
+    dialer: Option<&Dialer>,
+    method: &str,
+    request: bytes::Bytes,
+) -> Option<Vec<u8>> {
     let reports = match method {
         "Report" => vec![own(core).await],
         "LastError" => {

@@ -17,9 +17,9 @@ use kvorum_disk::lmdb::Scrubbed;
 use kvorum_store::Backend;
 use kvorum_telemetry::findings::{Cause, catalog};
 
-use crate::core::Core;
 use crate::core::outages::Outage;
 use crate::core::own_files::{CHECK_INTERVAL, REMINDER_INTERVAL};
+use crate::core::{Core, Lifecycle};
 use crate::forwarding::membership_changes;
 use crate::limits::{SCRUB_BYTES_PER_SECOND, SCRUB_GROWTH_PERCENT, URGENT_SCRUB_BYTES_PER_SECOND};
 use crate::storage::growth::Growth;
@@ -28,7 +28,7 @@ use crate::storage::growth::Growth;
 const SCRUB_RETRY_TIME: Duration = Duration::from_secs(600);
 
 /// Scrubs the database when that is due, and withdraws the member once damage is found. Runs until the member stops.
-pub fn watch(core: &Core, backend: &LmdbBackend) {
+pub fn watch_for_damage(core: &Core, backend: &LmdbBackend) {
     scheduling::prefer_others();
     let interval = core.config.store.scrub_interval;
     // The start has just verified the whole file.
@@ -51,10 +51,10 @@ pub fn watch(core: &Core, backend: &LmdbBackend) {
         if !core.lifecycle.sleep(CHECK_INTERVAL) {
             return;
         }
-        core.lifecycle.outages.begin(Outage::DamagedDatabase, core.refusal_of_clients());
+        core.lifecycle.outages.begin(Outage::DamagedDatabase, core.status.refusal_of_clients());
         if logged.elapsed() >= REMINDER_INTERVAL {
             logged = Instant::now();
-            log_damage(core);
+            log_damage(&core.lifecycle);
         }
     }
 }
@@ -65,16 +65,16 @@ pub(super) fn withdraw_if_damaged(core: &Core) -> bool {
         && core.lifecycle.damage().is_none()
     {
         core.lifecycle.record_damage(damage.to_string());
-        core.lifecycle.outages.begin(Outage::DamagedDatabase, core.refusal_of_clients());
-        log_damage(core);
+        core.lifecycle.outages.begin(Outage::DamagedDatabase, core.status.refusal_of_clients());
+        log_damage(&core.lifecycle);
     }
     core.lifecycle.damage().is_some()
 }
 
-fn log_damage(core: &Core) {
+fn log_damage(lifecycle: &Lifecycle) {
     tracing::error!(
         for_why = false,
-        error = core.lifecycle.damage(),
+        error = lifecycle.damage(),
         advice = catalog::entry(Cause::DamagedDatabase).remedy,
         repeated = NEVER_OMITTED,
         "the database of this member is damaged; the member refuses clients, but still votes"

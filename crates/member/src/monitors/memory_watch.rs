@@ -12,8 +12,7 @@ use super::files_in_memory::MemoryDirectories;
 use crate::core::Core;
 use crate::monitors::outlook::MEASURING_INTERVAL;
 use crate::process::allocator;
-use crate::reclaim;
-use crate::space::defragmentation::Defragmentation;
+use crate::space::{self, Defragmentation};
 
 /// The longest pause between two measurements, which also bring the metrics up to date.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -22,9 +21,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const SOCKET_BYTES: u64 = 2048;
 
 /// Runs until the member stops.
-pub fn run(core: &Core, directories: &MemoryDirectories, defragmentation: &Defragmentation, dialer: &Dialer) {
+pub fn watch_memory(core: &Core, directories: &MemoryDirectories, defragmentation: &Defragmentation, dialer: &Dialer) {
     scheduling::prefer_short_slices();
-    let work = async { tokio::join!(keep_measuring(core, directories), reclaim::run(core, defragmentation, dialer)) };
+    let work =
+        async { tokio::join!(keep_measuring(core, directories), space::keep_room(core, defragmentation, dialer)) };
     if let Err(error) = core.lifecycle.block_on(work)
         && !core.is_stopping()
     {
@@ -70,13 +70,16 @@ fn measure(core: &Core, plan: MemoryPlan, directories: &MemoryDirectories, buffe
         store,
         connections,
         stream_bytes: core.budget.stream_bytes() as u64,
-        withheld_bytes: core.archive_buffer_bytes(),
+        withheld_bytes: core.archive.as_ref().map_or(0, |archive| archive.buffer_bytes()),
         anonymous_bytes: anonymous.unwrap_or(0),
         socket_bytes: connections * SOCKET_BYTES + buffer_bytes.unwrap_or(0),
         files,
         peers: PeerLimits {
-            leader_log_window: core.leader_write_bytes_max(),
-            voters_index_max: PeerLimits::smallest_index(core.voters_index_limits(), store.index_bytes),
+            leader_log_window: core.leader().and_then(|leader| core.peers.write_bytes_max(leader)),
+            voters_index_max: PeerLimits::smallest_index(
+                core.peers.voters_index_limits(&core.reader.members()),
+                store.index_bytes,
+            ),
         },
     }
 }
@@ -96,7 +99,7 @@ fn update_budget(
     budget.update(plan, &measured);
     core.quota_alarm.room_measured.notify_waiters();
 
-    if stranded_bytes > plan.floor() && core.is_index_full() {
+    if stranded_bytes > plan.floor() && core.quota().is_index_full() {
         warnings.report(|repeated| {
             tracing::warn!(
                 repeated,

@@ -28,7 +28,7 @@ const NOTICING_TIME: Duration = CHECK_INTERVAL.saturating_mul(4);
 
 /// Checks the member's files periodically, and pauses, resumes or stops the member. Also looks for requests of
 /// `kvorumutl recover`. Runs until the member stops.
-pub fn watch(core: &Core) {
+pub fn watch_own_files(core: &Core) {
     let mut pause = None;
     while core.lifecycle.sleep(CHECK_INTERVAL) {
         lost_majority::look_for_request(core);
@@ -55,7 +55,7 @@ pub fn watch(core: &Core) {
 }
 
 fn check(core: &Core) -> Result<Paths, LostPath> {
-    Ok(core.files.check()?.max(core.files.check_log(&core.log())?))
+    Ok(core.files.check()?.max(core.files.check_log(&core.locks.log.lock())?))
 }
 
 /// The state of a member that is paused because its files are lost.
@@ -69,7 +69,7 @@ struct Pause {
 
 impl Pause {
     fn begin(core: &Core, loss: &LostPath) -> Self {
-        core.lifecycle.outages.begin(Outage::LostFiles, core.refusal_of_clients());
+        core.lifecycle.outages.begin(Outage::LostFiles, core.status.refusal_of_clients());
         log_loss(loss);
         membership_changes::transfer_leadership_before_stop(core);
         core.isolate(true);

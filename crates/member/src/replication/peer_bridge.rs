@@ -40,18 +40,17 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 
 use crate::core::Core;
+use crate::core::Peers;
 use crate::core::fatal::Fatal;
 use crate::core::outages::{ClientTreatment, Outage};
-use crate::core::outgoing::Peers;
 use crate::diagnosis::reports;
-use crate::forwarding::leases;
-use crate::forwarding::membership_changes;
+use crate::forwarding::{self, membership_changes};
 use crate::integrity::data_loss;
 use crate::integrity::repair;
 use crate::integrity::replay_check;
 use crate::integrity::split_brain;
 use crate::replication::snapshot_transfer::Snapshots;
-use crate::storage::hashes::HashLimiter;
+use crate::storage::HashLimiter;
 
 /// How long a removed member keeps running, so that the other members learn that its removal is committed; as in etcd.
 const REMOVED_GRACE: Duration = Duration::from_secs(1);
@@ -220,7 +219,7 @@ impl PeerBridge {
                 let found =
                     format!("data loss: {} is from before the repair that added {successor}", directory.display());
                 // No stop waits for this thread, so the notes must be on the disk before the member stops.
-                data_loss::record_older_copy(&core, &directory, &found);
+                data_loss::record_older_copy(&core.lifecycle, &directory, &found);
                 return core.fail(found);
             }
 
@@ -281,7 +280,7 @@ impl PeerBridge {
                 let found = verdict::decide(&evidence).explain(&evidence);
                 let directory = MemberPaths::new(&bridge.flags.data_dir, None).member;
                 // No stop waits for this thread, so the notes must be on the disk before the member stops.
-                data_loss::record_older_copy(&core, &directory, &found);
+                data_loss::record_older_copy(&core.lifecycle, &directory, &found);
                 return core.fail(found);
             }
             core.lifecycle.sleep(repair::ROUND_INTERVAL);
@@ -449,7 +448,8 @@ impl PeerEvents for PeerBridge {
 
     fn own_index_bytes_max(&self) -> Option<u64> {
         let core = self.core.upgrade()?;
-        Some(core.budget.planned_index_max().saturating_sub(core.archive_buffer_bytes()))
+        let archive_bytes = core.archive.as_ref().map_or(0, |archive| archive.buffer_bytes());
+        Some(core.budget.planned_index_max().saturating_sub(archive_bytes))
     }
 
     fn is_making_room(&self) -> bool {
@@ -523,7 +523,7 @@ impl PeerEvents for PeerBridge {
     }
 
     fn term(&self) -> Term {
-        self.core.upgrade().map(|core| core.term()).unwrap_or_default()
+        self.core.upgrade().map(|core| core.status.term()).unwrap_or_default()
     }
 
     fn snapshot_sent(&self, member_id: MemberId, ok: bool) {
@@ -598,7 +598,7 @@ impl PeerAnswers for PeerBridge {
         let core = self.core.upgrade();
         Box::pin(async move {
             let core = core.ok_or(LeaseRefusal::Timeout)?;
-            leases::renew_as_leader(&core, &ids, sender).await.map_err(lease_refusal)
+            forwarding::renew_as_leader(&core, &ids, sender).await.map_err(lease_refusal)
         })
     }
 
@@ -609,7 +609,7 @@ impl PeerAnswers for PeerBridge {
             if request.keys && replay_check::is_unconfirmed(&core) {
                 return Err(LeaseRefusal::NotPrimary);
             }
-            leases::times_as_leader(&core, &request).await.map_err(lease_refusal)?.ok_or(LeaseRefusal::NotFound)
+            forwarding::times_as_leader(&core, &request).await.map_err(lease_refusal)?.ok_or(LeaseRefusal::NotFound)
         })
     }
 
@@ -644,14 +644,14 @@ impl PeerAnswers for PeerBridge {
                 return Err(HashRefusal::ChecksItself);
             }
             let unconfirmed = replay_check::is_unconfirmed(&core).then_some(replay_check::UNCONFIRMED_TEXT);
-            if let Some(text) = core.damage_text().or(unconfirmed) {
+            if let Some(text) = core.lifecycle.damage_text().or(unconfirmed) {
                 return Err(HashRefusal::Other(text.to_owned()));
             }
 
             let hashing = Arc::clone(&core);
             let hash = move |is_wanted: &dyn Fn() -> bool| {
                 if of_compaction {
-                    hashing.machine().writer().check_compaction_hash(revision)?;
+                    hashing.locks.machine.lock().writer().check_compaction_hash(revision)?;
                 }
                 hashing.reader.hash_kv_while(revision, is_wanted)
             };

@@ -18,7 +18,7 @@ use kvorum_peer::Dialer;
 use kvorum_store::Backend;
 use kvorum_telemetry::progress::{Task, TaskKind};
 
-use crate::core::Core;
+use crate::core::{Core, Lifecycle};
 use crate::integrity::corruption::Comparison;
 use crate::integrity::self_check;
 use crate::limits::{
@@ -141,7 +141,7 @@ fn run(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat) -> Result<()
 fn copy(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat, task: &Task) -> Result<Option<Shrink>, String> {
     core.files.check().map_err(|loss| loss.to_string())?;
     let mut shrink = Shrink::begin_at_least(backend, format).map_err(|error| error.to_string())?;
-    let mut pace = Pace::new(core.sync_time());
+    let mut pace = Pace::new(core.clock.sync_time());
     let mut unwritten_from = 0;
 
     loop {
@@ -165,23 +165,23 @@ fn copy(core: &Core, backend: &Arc<LmdbBackend>, format: DataFormat, task: &Task
             // Write the pages out before the sync, so that the sync has little to do: an fsync of the log may wait for
             // it.
             shrink.write_out().and_then(|()| shrink.sync()).map_err(|error| error.to_string())?;
-            verify(core, backend, &shrink, task)?;
+            verify(&core.lifecycle, backend, &shrink, task)?;
             return Ok(Some(shrink));
         }
         // Pause only while the copy is clearly faster than the clients' writes. Otherwise it might never finish.
         if shrink.outruns_writes() {
-            std::thread::sleep(pace.pause(began.elapsed(), core.sync_time()));
+            std::thread::sleep(pace.pause(began.elapsed(), core.clock.sync_time()));
         }
     }
 }
 
 /// Reads the copy back, at the pace of an urgent scrub.
-fn verify(core: &Core, backend: &LmdbBackend, shrink: &Shrink, task: &Task) -> Result<(), String> {
+fn verify(lifecycle: &Lifecycle, backend: &LmdbBackend, shrink: &Shrink, task: &Task) -> Result<(), String> {
     let pace = |bytes: u64| {
         // Report each step, so that the task does not look stalled.
         task.advance(1, backend.size_in_use_bytes());
         let pause = Duration::from_secs_f64(bytes as f64 / URGENT_SCRUB_BYTES_PER_SECOND as f64);
-        if core.lifecycle.sleep(pause) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if lifecycle.sleep(pause) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     match shrink.verify(&pace).map_err(|error| error.to_string())? {
         Scrubbed::Intact => Ok(()),
@@ -243,7 +243,7 @@ pub fn shrink_at_start(backend: &Arc<LmdbBackend>, threshold_megabytes: u64) -> 
 /// In a tmpfs, the copy takes memory. It does not stay, so it may use the margin that the database leaves.
 fn check_memory(core: &Core, backend: &LmdbBackend) -> Result<(), String> {
     let needed = backend.generation().page_bytes();
-    let available = core.memory_for_files().saturating_add(core.budget.plan().margin());
+    let available = core.quota().memory_for_files().saturating_add(core.budget.plan().margin());
     if needed <= available {
         return Ok(());
     }
@@ -276,10 +276,10 @@ fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink, task: &Task) 
     })?;
     let sizes = backend.generation().sizes();
     core.backend.record_size(sizes);
-    core.machine().writer().set_backend_size(sizes.in_use_bytes);
+    core.locks.machine.lock().writer().set_backend_size(sizes.in_use_bytes);
     drop(no_commit);
 
-    remove(retired, || {
+    remove_retired(retired, || {
         // Report each step that frees space of the old database, so that the task does not look stalled.
         task.advance(1, sizes.in_use_bytes);
         core.is_stopping()
@@ -288,7 +288,7 @@ fn switch(core: &Core, backend: &Arc<LmdbBackend>, shrink: Shrink, task: &Task) 
 }
 
 /// Removes a replaced database, and frees its space gradually.
-pub fn remove(retired: RetiredGeneration, is_stopping: impl Fn() -> bool) {
+pub fn remove_retired(retired: RetiredGeneration, is_stopping: impl Fn() -> bool) {
     let mut removed = match retired.remove() {
         Ok(removed) => removed,
         Err(error) => {

@@ -26,7 +26,7 @@ use kvorum_telemetry::progress::TaskKind;
 
 use super::{Prepared, Snapshots, index_of};
 use crate::core::Core;
-use crate::process::index_workers::IndexWorkers;
+use crate::process::IndexWorkers;
 
 /// After each this many bytes of records, the receiver checks whether the new index is large enough for huge pages.
 const SIZE_CHECK_BYTES: u64 = 4 * 1024 * 1024;
@@ -114,7 +114,7 @@ impl Snapshots {
     /// Writes `records`, of about `total` bytes, into a new database. Then reads them back, to verify them and to build
     /// the key index.
     fn prepare(&self, core: &Core, records: &dyn Records, kind: TaskKind, total: u64) -> anyhow::Result<Prepared> {
-        let config = core.machine().writer().config().clone();
+        let config = core.locks.machine.lock().writer().config().clone();
         let mut revisions = StoredRevisions::new(config.value_budget_bytes, IndexWorkers::on_spare_cores());
         let mut task = core.records.tasks.begin(kind);
         let mut written = Instant::now();
