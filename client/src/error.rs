@@ -90,9 +90,6 @@ pub enum ErrorKind {
     File,
     /// A value does not have the expected type.
     Decode,
-    /// A lock or campaign would wait forever for a key that an earlier process has left on the session's own lease: see
-    /// [`Session::on_lease`](crate::recipes::session::Session::on_lease).
-    AbandonedKey,
 }
 
 /// Whether a failed request may have been executed.

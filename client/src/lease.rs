@@ -34,7 +34,6 @@
 
 mod guard;
 mod liveness;
-mod other_renewers;
 mod own_keys;
 mod task;
 
@@ -64,7 +63,6 @@ use crate::{runtime, streaming};
 
 pub use guard::{Hold, LeaseGuard};
 pub(crate) use liveness::Liveness;
-pub(crate) use other_renewers::{OtherRenewers, Verdict};
 pub(crate) use own_keys::OwnKeys;
 use task::{Answers, Command, KeepAliveProtocol, Renewal};
 
@@ -264,14 +262,6 @@ impl KeepAlive {
     /// The next answer; one error when the lease is no longer kept alive, then None.
     pub async fn next(&mut self) -> Option<Result<LeaseKeepAliveResponse, LeaseEnd>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
-    }
-
-    fn renew_now(&self) {
-        drop(self.handle.commands.send(Command::Renew(self.id.0)));
-    }
-
-    fn postpone_renewal(&self, due: Instant) {
-        drop(self.handle.commands.send(Command::Postpone { id: self.id.0, due }));
     }
 
     async fn next_renewal(&mut self) -> Option<Result<Renewal, LeaseEnd>> {

@@ -28,10 +28,9 @@
 //! | [`Mutex`](mutex::Mutex), [`Election::new`](election::Election::new) | code ported from Go relies on the session being the holder, so that its second call succeeds at once |
 //! | [`RwLock`](rwlock::RwLock) | readers may hold the lock together |
 //! | [`RecoveringSession`](recovery::RecoveringSession) | a long-running program needs a new session after each loss |
-//! | [`Session::from_lease`](session::Session::from_lease) | a restarted program continues with its saved lease id. With [`regain`](session::Session::regain), it gets its locks back at once |
+//! | [`Session::from_lease`](session::Session::from_lease) | a restarted program continues with its saved lease id, and gets its locks back with [`regain`](session::Session::regain) |
 //! | [`Session::on_lease`](session::Session::on_lease) | the lease must outlive the session, or other processes use it too |
 
-mod abandoned;
 pub mod barrier;
 mod claim;
 pub mod election;
@@ -48,7 +47,6 @@ pub mod recovery;
 pub mod rwlock;
 pub mod session;
 pub mod stm;
-mod take_over;
 mod waiting;
 
 /// Keys with a common prefix. Not a recipe of its own, since the client's modules support it directly.

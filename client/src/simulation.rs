@@ -15,7 +15,6 @@ mod overload;
 mod restarts;
 mod sessions;
 mod store;
-mod take_overs;
 mod watches;
 
 use std::ops::Range;

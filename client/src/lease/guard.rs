@@ -7,7 +7,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::liveness::{Liveness, RenewalTracker};
-use super::other_renewers::OtherRenewers;
 use super::{Grant, Lease, LeaseEnd, OwnKeys};
 use crate::debug::debug_fields;
 use crate::error::Result;
@@ -76,7 +75,7 @@ impl IntoFuture for Hold {
                 ttl = seconds(renewed.ttl);
                 header = renewed.header;
             }
-            Ok(LeaseGuard::new(lease, id, sent, ttl, header.unwrap_or_default(), self.revoke_on_drop))
+            Ok(LeaseGuard::new(lease, id, sent + ttl, header.unwrap_or_default(), self.revoke_on_drop))
         })
     }
 }
@@ -86,12 +85,8 @@ impl IntoFuture for Hold {
 pub struct LeaseGuard {
     lease: Lease,
     id: LeaseId,
-    ttl: Duration,
     liveness: Liveness,
     keys: OwnKeys,
-    others: OtherRenewers,
-    /// The store's revision when the guard began.
-    start_revision: i64,
     /// The task that tracks the renewals. Dropping it ends the keep-alive.
     tracker: JoinSet<()>,
     revoke_on_drop: bool,
@@ -100,25 +95,14 @@ pub struct LeaseGuard {
 debug_fields!(LeaseGuard: id, liveness);
 
 impl LeaseGuard {
-    fn new(
-        lease: Lease,
-        id: LeaseId,
-        sent: Instant,
-        ttl: Duration,
-        granted: ResponseHeader,
-        revoke_on_drop: bool,
-    ) -> Self {
-        let until = sent + ttl;
+    fn new(lease: Lease, id: LeaseId, until: Instant, granted: ResponseHeader, revoke_on_drop: bool) -> Self {
         let liveness = Liveness::until(until);
         let keep_alive = lease.keep_alive_from(id, until);
         let keys = OwnKeys::default();
-        let others = OtherRenewers::default();
         let mut tracker = JoinSet::new();
-        let tracking =
-            RenewalTracker::new(liveness.clone(), keep_alive, lease.clone(), keys.clone(), others.clone(), granted)
-                .run();
+        let tracking = RenewalTracker::new(liveness.clone(), keep_alive, lease.clone(), keys.clone(), granted).run();
         tracker.spawn_on(tracking, lease.connection.runtime());
-        Self { lease, id, ttl, liveness, keys, others, start_revision: granted.revision, tracker, revoke_on_drop }
+        Self { lease, id, liveness, keys, tracker, revoke_on_drop }
     }
 
     pub(crate) fn liveness(&self) -> &Liveness {
@@ -127,18 +111,6 @@ impl LeaseGuard {
 
     pub(crate) fn keys(&self) -> &OwnKeys {
         &self.keys
-    }
-
-    pub(crate) fn start_revision(&self) -> i64 {
-        self.start_revision
-    }
-
-    pub(crate) fn ttl(&self) -> Duration {
-        self.ttl
-    }
-
-    pub(crate) fn other_renewers(&self) -> &OtherRenewers {
-        &self.others
     }
 
     /// The id of the lease.

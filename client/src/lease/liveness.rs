@@ -8,7 +8,6 @@ use kvorum_api::HistoryName;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::other_renewers::OtherRenewers;
 use super::task::Renewal;
 use super::{KeepAlive, Lease, LeaseEnd, OwnKeys};
 use crate::error::{Error, ErrorKind, EtcdError};
@@ -105,7 +104,6 @@ pub struct RenewalTracker {
     keep_alive: KeepAlive,
     lease: Lease,
     keys: OwnKeys,
-    others: OtherRenewers,
     /// A header with the id of the lease's cluster, and with the highest revision that any member has reported.
     seen: ResponseHeader,
     name: Option<HistoryName>,
@@ -118,15 +116,13 @@ impl RenewalTracker {
         keep_alive: KeepAlive,
         lease: Lease,
         keys: OwnKeys,
-        others: OtherRenewers,
         granted: ResponseHeader,
     ) -> Self {
-        Self { liveness, keep_alive, lease, keys, others, seen: granted, name: None, stream: None }
+        Self { liveness, keep_alive, lease, keys, seen: granted, name: None, stream: None }
     }
 
     pub async fn run(mut self) {
         let mut check = std::pin::pin!(Fuse::terminated());
-        let mut sample = std::pin::pin!(Fuse::terminated());
         loop {
             let until = self.liveness.0.borrow().until;
             let renewal = tokio::select! {
@@ -135,15 +131,6 @@ impl RenewalTracker {
                 () = sleep_until(until) => Err(LeaseEnd::Expired),
                 true = &mut check => Err(LeaseEnd::HistoryChanged),
                 Some(renewal) = self.keep_alive.next_renewal() => renewal,
-                () = &mut sample => {
-                    // The renewal begins the next sample.
-                    self.keep_alive.renew_now();
-                    continue;
-                }
-                () = self.others.asked() => {
-                    self.keep_alive.renew_now();
-                    continue;
-                }
             };
 
             let renewal = match renewal {
@@ -154,13 +141,6 @@ impl RenewalTracker {
                 Err(end) => return self.liveness.end(end),
                 Ok(Some(next)) => check.set(next.proves_restore().fuse()),
                 Ok(None) => {}
-            }
-
-            // An unfinished sample would take this renewal for somebody else's.
-            sample.set(Fuse::terminated());
-            if let Some(next) = self.others.next_sample(&renewal) {
-                self.keep_alive.postpone_renewal(next.renewal_due);
-                sample.set(self.others.clone().take_sample(self.lease.clone(), next).fuse());
             }
         }
     }

@@ -40,10 +40,6 @@ pub struct Renewal {
 pub enum Command {
     /// Keep a lease alive that counts as lost if no renewal is confirmed by `until`.
     Keep { number: u64, id: i64, buffer: Answers, until: Instant },
-    /// Renew this lease now, although it is not due.
-    Renew(i64),
-    /// Make the next renewal of this lease due no earlier than at this time.
-    Postpone { id: i64, due: Instant },
     /// Stop the keep-alive with this number.
     Drop(u64),
 }
@@ -139,12 +135,6 @@ impl StreamProtocol for KeepAliveProtocol {
                 });
                 entry.readers.insert(number, buffer);
                 self.times.push(Reverse((entry.due.max(now), id)));
-            }
-            Command::Renew(id) => self.renew(id),
-            Command::Postpone { id, due } => {
-                let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.due < due) else { return };
-                entry.due = due;
-                self.times.push(Reverse((due, id)));
             }
             Command::Drop(number) => {
                 let Some(id) = self.numbers.remove(&number) else { return };

@@ -20,7 +20,7 @@
 use std::sync::Arc;
 
 use super::claim::Request;
-use super::entry::{Entry, while_alive};
+use super::entry::Entry;
 use super::session::{Session, SessionRef};
 use super::waiting::{is_outage, next_deletion, next_put, through_outages, until_deleted};
 use crate::client::Client;
@@ -114,11 +114,6 @@ impl<'a> DoubleBarrier<'a> {
 
         let client = self.session.client();
         let waiters = &self.waiters;
-        // A participant has no fencing token, and a new key would be too late for a round that has begun. So this call
-        // continues with an abandoned key.
-        let abandoned = self.session.take_over().find_abandoned(client, self.session.guard(), waiters);
-        self.session.keepers().inheritance().add(&while_alive(&self.session, abandoned).await?);
-
         let entry = Entry::join(self.session.clone(), client, Request::new(waiters)).await?;
         let own = entry.created.revision;
         // The count is exact only if this request created the key. A repeated request finds the key, and also counts

@@ -78,7 +78,7 @@ impl Election {
         let request = Request { is_shared: self.is_shared, value: value.clone(), ..Request::new(&self.prefix) };
         let mut entry = Entry::join(session, &self.client, request).await?;
         self.replace_value(&entry, &value).await?;
-        entry.wait_for_turn(&self.prefix, &self.prefix).await?;
+        entry.wait_for_turn(&self.prefix).await?;
         Ok(Leadership { entry })
     }
 

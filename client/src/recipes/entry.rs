@@ -7,16 +7,15 @@ use std::sync::OnceLock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::abandoned;
 use super::claim::{Claim, Created, Ending, Request};
-use super::keeper::LeaseOwner;
+use super::key_names::split_foreign;
 use super::session::{Session, SessionRef};
 use super::waiting::{next_deletion, through_outages, until_deleted};
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::kv::{Compare, Get, OpResponse, SortBy, TxnResponse};
 use crate::lease::{LeaseEnd, Liveness};
-use crate::response::{LeaseId, ResponseHeader};
+use crate::response::{KeyValue, LeaseId, ResponseHeader};
 
 /// One call's place in the queue of a lock, election or double barrier: a key with the session's lease. Dropping the
 /// entry deletes the key in the background.
@@ -33,7 +32,6 @@ pub struct Entry<'a> {
 impl<'a> Entry<'a> {
     /// Joins the queue (`concurrency/mutex.go`, `tryAcquire`).
     pub(super) async fn join(session: SessionRef<'a>, client: &Client, request: Request) -> Result<Self> {
-        session.take_over().start(client, session.guard(), &request);
         let (claim, created) = while_alive(&session, session.keepers().claim(client, request)).await?;
         Ok(Self { deletion_watch: OnceLock::new(), client: client.clone(), claim, created, session })
     }
@@ -50,15 +48,9 @@ impl<'a> Entry<'a> {
     }
 
     /// Waits until all older keys with the prefix `competitors` are gone (`concurrency/key.go`), and takes the turn.
-    /// The keys with the prefix `own_kind` may keep these competitors waiting.
-    pub async fn wait_for_turn(&mut self, competitors: &str, own_kind: &str) -> Result<()> {
+    pub async fn wait_for_turn(&mut self, competitors: &str) -> Result<()> {
         if !self.created.is_first {
-            self.created.header = tokio::select! {
-                biased;
-                header = self.until_first(competitors) => header?,
-                Some(error) = self.abandoned_key(competitors) => return Err(error),
-                Some(error) = self.abandoned_key(own_kind), if !own_kind.starts_with(competitors) => return Err(error),
-            };
+            self.created.header = self.until_first(competitors).await?;
         }
         self.take_turn();
         Ok(())
@@ -66,24 +58,31 @@ impl<'a> Entry<'a> {
 
     /// Returns the header of the read that has found no older competing key.
     async fn until_first(&self, competitors: &str) -> Result<ResponseHeader> {
+        // With `keys_only`, etcd 3.7 would leave out the lease.
         let older =
             Get::new(competitors).last_by(SortBy::CreateRevision).max_create_revision(self.created.revision - 1);
         loop {
-            let read = self.read(vec![older.clone().keys_only()]).await?;
-            let (header, revision) = (read.header, read.header.revision);
-            match read.responses.into_iter().filter_map(OpResponse::into_get).find_map(|mut older| older.kvs.pop()) {
-                Some(last) => self.wait(|| next_deletion(&self.client, &last.key, revision), revision).await?,
-                None => return Ok(header),
-            }
+            let read = self.read(vec![older.clone()]).await?;
+            let mut found = read.responses.into_iter().filter_map(OpResponse::into_get);
+            let Some(last) = found.find_map(|mut older| older.kvs.pop()) else { return Ok(read.header) };
+
+            self.log_if_kept_alive_by_session(&last);
+            let revision = read.header.revision;
+            self.wait(|| next_deletion(&self.client, &last.key, revision), revision).await?;
         }
     }
 
-    /// The error for an entry that waits for an [abandoned] key. Other errors are left to the wait for the turn.
-    async fn abandoned_key(&self, prefix: &str) -> Option<Error> {
-        if self.session.keepers().lease_owner() != LeaseOwner::Caller {
-            return None;
+    /// Explains a wait that never ends if the process that created `awaited` has crashed.
+    fn log_if_kept_alive_by_session(&self, awaited: &KeyValue) {
+        let lease = self.session.lease();
+        if awaited.lease == lease.0 && split_foreign(&self.client.kv().entered_key(&awaited.key), lease).is_some() {
+            tracing::info!(
+                %lease,
+                key = ?awaited.key,
+                "a lock or campaign waits for another process's key on the session's own lease. If that process has \
+                 ended, the key stays: call Session::regain before locking, or delete the key"
+            );
         }
-        self.persist(|| abandoned::find(&self.client, prefix, self.session.guard())).await.ok()?
     }
 
     /// Marks the entry as the holder. From then on, ending the entry deletes the key even if other calls share it.
@@ -208,7 +207,7 @@ impl HeldKey {
 
 /// Runs `work`, but fails as soon as the session is lost. That holds even if the server still has the lease, since
 /// nothing renews it.
-pub async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>) -> Result<T> {
+async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
         biased;
         end = session.lost() => Err(end.into()),

@@ -6,8 +6,8 @@
 //! continue with it, and otherwise it is deleted when the first campaign ends.
 //!
 //! An heir shares the fencing token of the earlier process. So locks and elections inherit keys only after
-//! `Session::regain`, with which the program states that the process has ended; [`super::take_over`] serves the others.
-//! No session inherits a key of its own process ([`super::key_names`]).
+//! `Session::regain`, with which the program states that the process has ended. No session inherits a key of its own
+//! process ([`super::key_names`]).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};

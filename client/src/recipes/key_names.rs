@@ -52,12 +52,6 @@ pub fn split_foreign(full_key: &Bytes, lease: LeaseId) -> Option<(Bytes, String)
     is_foreign.then(|| (Bytes::copy_from_slice(&full_key[..name_start]), name.to_owned()))
 }
 
-/// Like [`split_foreign`], but only for keys whose holder renews the lease for as long as it runs. A key that is named
-/// after the lease may belong to a caller of the Lock or Election service, who can leave the renewals to this process.
-pub fn split_renewed(full_key: &Bytes, lease: LeaseId) -> Option<(Bytes, String)> {
-    split_foreign(full_key, lease).filter(|(_, name)| *name != lease.to_string())
-}
-
 /// Marks a key as used by this process, until this value is dropped. That matters for keys whose name does not show it:
 /// inherited keys, and keys that are named after their lease.
 pub struct Reservation {

@@ -94,9 +94,9 @@ pub struct MutexGuard<'a> {
 
 impl<'a> MutexGuard<'a> {
     pub(super) async fn acquire(session: SessionRef<'a>, request: Request) -> Result<Self> {
-        let (competitors, own_kind) = (request.competitors.clone(), request.prefix.clone());
+        let competitors = request.competitors.clone();
         let mut entry = Entry::join(session.clone(), session.client(), request).await?;
-        entry.wait_for_turn(&competitors, &own_kind).await?;
+        entry.wait_for_turn(&competitors).await?;
         Ok(Self { entry })
     }
 

@@ -18,8 +18,6 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::keeper::{Keepers, LeaseOwner};
-use super::take_over::TakeOver;
-use super::waiting::is_outage;
 use crate::client::Client;
 use crate::debug::debug_fields;
 use crate::error::Result;
@@ -36,7 +34,6 @@ pub struct Session {
     client: Client,
     guard: LeaseGuard,
     keepers: Keepers,
-    take_over: TakeOver,
 }
 
 debug_fields!(Session: guard);
@@ -68,65 +65,33 @@ impl Session {
         Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session).await
     }
 
-    /// Takes over an existing lease, for example after a restart. Like any session, this session revokes the lease when
-    /// closed or dropped. If you know that the earlier process has ended, call [`Self::regain`] next.
+    /// Continues with an existing lease, for example after a restart. Like any session, this session revokes the lease
+    /// when closed or dropped. If you know that the earlier process has ended, call [`Self::regain`] next.
     ///
     /// # Keys of other processes
     /// A key on the lease may belong to a process that still runs, so a call waits for it like for any competitor. The
-    /// first call of a lock or election also starts a take-over: once nobody else has renewed the lease for two to
-    /// three TTLs, the session deletes the keys that the lease had under that name when the session began. So a
-    /// restarted program gets its lock back, with a new key and fencing token, and after those who were waiting
-    /// already. A holder that was only paused has lost the lock. The take-over continues if the call is cancelled, and
-    /// after a `try_lock`, which returns `None` until then. A double barrier continues with the earlier key after the
-    /// same wait.
-    ///
-    /// The keep-alives and sessions of one client share their renewals, so only another client counts as somebody else.
-    /// So does etcd's gRPC proxy, which renews leases on its own. Other renewers cannot be ruled out, and nothing is
-    /// taken over, if the granted TTL is one second, or if a renewal takes more than a seventh of the TTL (120 ms
-    /// for a TTL of two seconds). On links near that limit, a take-over takes minutes. To rule others out, the session
-    /// delays renewals until at most two thirds of the TTL have passed.
+    /// session keeps that key alive. So without [`Self::regain`], **a call behind the key of a crashed process waits
+    /// until somebody deletes the key**, and so do all later competitors. A double barrier counts such a key as another
+    /// participant.
     ///
     /// One key is different: the one that is named after the lease, as in Go's `concurrency` and in the Lock and
     /// Election services. As in Go, a [`Mutex`](super::mutex::Mutex) or an
     /// [`Election::new`](super::election::Election::new) continues with it at once, **even if its holder still runs**.
-    /// All other calls wait for that key, and never take it over.
+    /// All other calls wait for that key too.
     ///
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
     pub async fn from_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
-        let lease = lease.into();
-        let keys = match client.lease().time_to_live(lease).with_keys().await {
-            Ok(listed) => listed.keys,
-            Err(error) if is_outage(&error) => return Err(error),
-            Err(error) => {
-                tracing::warn!(
-                    %lease,
-                    %error,
-                    "cannot list the keys of the lease, so the session cannot regain locks of an earlier process"
-                );
-                Vec::new()
-            }
-        };
-        let session = Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Session).await?;
-        Ok(Self { take_over: TakeOver::new(lease, keys), ..session })
+        Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Session).await
     }
 
     /// Starts a session on a lease that the caller owns. The session renews the lease while it exists, and never
     /// revokes it. Any number of sessions may use one lease, and their locks and elections exclude each other.
     ///
     /// # After a restart
-    /// The session cannot know whether the process that left a key on the lease still runs, so it neither regains nor
-    /// deletes that key, unless you call [`Self::regain`].
-    ///
-    /// A call that waits for such a key would keep it alive forever. So it fails with
-    /// [`ErrorKind::AbandonedKey`](crate::ErrorKind::AbandonedKey) once nobody else has renewed the lease for about
-    /// three TTLs. The keep-alives and sessions of one client share their renewals, so only another client counts as
-    /// somebody else. The call keeps waiting if the TTL is three seconds or less, or if the key is named after the
-    /// lease, as those of the Lock and Election services are.
-    ///
-    /// The error does not prove that the key's holder has ended. The holder may be paused, or may have detached its
-    /// lock. To keep waiting, repeat the call. Just before the error, the session delays one renewal until at most two
-    /// thirds of the TTL have passed.
+    /// The session cannot know whether the process that left a key on the lease still runs. So a call waits for that
+    /// key until somebody deletes it, and the session keeps it alive meanwhile. If all other processes on the lease
+    /// have ended, call [`Self::regain`] before you lock.
     ///
     /// # Keeping a lock
     /// A lock or leadership ends with its guard. To keep it after the guard and the session, detach it:
@@ -186,7 +151,6 @@ impl Session {
     #[doc(alias = "WithLease")]
     pub async fn regain(&self) -> Result<()> {
         let keys = self.client.lease().time_to_live(self.lease()).with_keys().await?.keys;
-        self.take_over.clear();
         self.keepers.inheritance().add(&keys);
         Ok(())
     }
@@ -197,15 +161,11 @@ impl Session {
             LeaseOwner::Caller => hold.await?,
         };
         let keepers = Keepers::new(&guard, lease_owner);
-        Ok(Self { client: client.clone(), guard, keepers, take_over: TakeOver::default() })
+        Ok(Self { client: client.clone(), guard, keepers })
     }
 
     pub(super) fn keepers(&self) -> &Keepers {
         &self.keepers
-    }
-
-    pub(super) fn take_over(&self) -> &TakeOver {
-        &self.take_over
     }
 
     pub(super) fn guard(&self) -> &LeaseGuard {

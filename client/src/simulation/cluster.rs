@@ -46,7 +46,6 @@ pub(super) struct Cluster {
 pub(super) struct ClusterState {
     pub(super) store: Store,
     pub(super) id: u64,
-    pub(super) raft_term: u64,
     /// The name of the cluster's history. None simulates etcd, which has no such name.
     pub(super) history_name: Option<HistoryName>,
     /// Like etcd before 3.4.31 and 3.5.13, whose answers to progress requests overtake events, and whose watches omit a
@@ -56,10 +55,8 @@ pub(super) struct ClusterState {
     pub(super) is_etcd_proxy: bool,
     /// How watches of [`streams::REFUSED_KEY`] are told that their token is invalid.
     pub(super) refusal: streams::RefusalTiming,
-    /// How long the response to a renewal, or to a read of a lease's remaining time, is on its way.
+    /// How long the response to a renewal is on its way.
     pub(super) renewal_time: Duration,
-    /// Like a deposed leader that has not seen the latest renewals: the remaining time that it reports, and its term.
-    pub(super) stale_time_to_live: Option<(i64, u64)>,
     pub(super) login_time: Duration,
     /// Leases with a key that the user may not write. Renewing one ends the stream.
     pub(super) refused_leases: BTreeSet<i64>,
@@ -304,10 +301,6 @@ impl Cluster {
         self.reach_leader().await;
         self.apply_for(link, head.path).await;
         let answer = self.change(|state| state.execute(head.path, message));
-        if head.path == method::LEASE_TIME_TO_LIVE.path {
-            let renewal_time = self.state().renewal_time;
-            sleep(renewal_time).await;
-        }
         self.delay(link).await;
         answer.map(Bytes::from)
     }
@@ -319,7 +312,7 @@ impl ClusterState {
     }
 
     pub(super) fn header(&self) -> ResponseHeader {
-        ResponseHeader { cluster_id: self.id, member_id: 0, revision: self.store.revision, raft_term: self.raft_term }
+        ResponseHeader { cluster_id: self.id, member_id: 0, revision: self.store.revision, raft_term: 0 }
     }
 
     fn execute(&mut self, path: &'static str, message: Bytes) -> Result<Vec<u8>, EtcdError> {
@@ -356,9 +349,7 @@ impl ClusterState {
             }
             "LeaseTimeToLive" => {
                 let LeaseTimeToLiveRequest { id, .. } = decode(message);
-                let (ttl, raft_term) = self.stale_time_to_live.unwrap_or((self.store.ttl_seconds(id), self.raft_term));
-                let header = Some(ResponseHeader { raft_term, ..self.header() });
-                let keys = self.store.keys_of(id);
+                let (ttl, keys) = (self.store.ttl_seconds(id), self.store.keys_of(id));
                 LeaseTimeToLiveResponse { header, ttl, keys, ..LeaseTimeToLiveResponse::default() }.encode_to_vec()
             }
             "Status" => {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvorum_api::etcdserverpb::PutRequest;
 use tokio::time::{sleep, timeout};
 
-use super::cluster::{Cluster, ClusterState};
+use super::cluster::Cluster;
 use super::{below, for_each_seed, pause_below};
 use crate::backoff::random;
 use crate::recipes::barrier::DoubleBarrier;
@@ -16,39 +16,35 @@ use crate::recipes::lock::Lock;
 use crate::recipes::mutex::Mutex;
 use crate::recipes::rwlock::RwLock;
 use crate::recipes::session::Session;
-use crate::{ErrorKind, LeaseId, Result, method};
+use crate::{ErrorKind, LeaseId, Result, SortBy};
 
-pub(super) const SECOND: Duration = Duration::from_secs(1);
-pub(super) const TTL: Duration = Duration::from_secs(60);
+const SECOND: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(60);
 
 /// A cluster with a lease whose process has died.
-pub(super) struct Crash {
-    pub(super) cluster: Cluster,
-    pub(super) lease: LeaseId,
+struct Crash {
+    cluster: Cluster,
+    lease: LeaseId,
 }
 
 impl Crash {
-    pub(super) fn new() -> Self {
-        Self::with_ttl(TTL)
-    }
-
-    pub(super) fn with_ttl(ttl: Duration) -> Self {
+    fn new() -> Self {
         // Reservations of keys are global, so tests that run in one process need different leases.
         static NEXT_LEASE: AtomicI64 = AtomicI64::new(0x7000_0000);
         let crash = Self { cluster: Cluster::start(), lease: LeaseId(NEXT_LEASE.fetch_add(1, Ordering::Relaxed)) };
-        crash.cluster.state().store.grant(crash.lease.0, ttl.as_secs() as i64);
+        crash.cluster.state().store.grant(crash.lease.0, TTL.as_secs() as i64);
         crash
     }
 
     /// Writes a key as the dead process did, and returns its revision.
-    pub(super) fn leave_key(&self, key: String) -> i64 {
+    fn leave_key(&self, key: String) -> i64 {
         let put = PutRequest { key: key.into(), value: "dead".into(), lease: self.lease.0, ..PutRequest::default() };
         self.cluster.change(|state| state.store.put(put)).unwrap();
         self.cluster.state().store.revision
     }
 
     /// Leaves a key that is named as by this library, or by Go's `recipe`.
-    pub(super) fn leave(&self, prefix: &str) -> i64 {
+    fn leave(&self, prefix: &str) -> i64 {
         self.leave_key(match below(3) {
             0 => format!("{prefix}{:020}0", random()),
             1 => format!("{prefix}{:020}", random()),
@@ -57,39 +53,43 @@ impl Crash {
     }
 
     /// Leaves a key that is named as by Go's `concurrency`, and by the Lock and Election services.
-    pub(super) fn leave_named_after_lease(&self, prefix: &str) -> i64 {
+    fn leave_named_after_lease(&self, prefix: &str) -> i64 {
         self.leave_key(format!("{prefix}{}", self.lease))
     }
 
-    pub(super) fn keys(&self) -> usize {
+    fn keys(&self) -> usize {
         self.cluster.state().store.keys_of(self.lease.0).len()
     }
 
-    pub(super) async fn on_lease(&self) -> Session {
+    async fn on_lease(&self) -> Session {
         Session::on_lease(&self.cluster.client(), self.lease).await.unwrap()
     }
 
-    pub(super) async fn restart(&self) -> Session {
+    async fn restart(&self) -> Session {
         Session::from_lease(&self.cluster.client(), self.lease).await.unwrap()
     }
 
+    async fn restart_in_any_way(&self) -> Session {
+        if below(2) == 0 { self.restart().await } else { self.on_lease().await }
+    }
+
     async fn regain(&self) -> Session {
-        let session = if below(2) == 0 { self.restart().await } else { self.on_lease().await };
+        let session = self.restart_in_any_way().await;
         session.regain().await.unwrap();
         session
     }
 }
 
-pub(super) async fn soon<T>(call: impl Future<Output = Result<T>>) -> T {
+async fn soon<T>(call: impl Future<Output = Result<T>>) -> T {
     timeout(10 * SECOND, call).await.expect("the call waits").unwrap()
 }
 
-pub(super) async fn assert_waits<T>(call: impl Future<Output = T>) {
+async fn assert_waits<T>(call: impl Future<Output = T>) {
     assert!(timeout(10 * SECOND, call).await.is_err(), "the call did not wait");
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Recipe {
+enum Recipe {
     Lock,
     Mutex,
     Exclusive,
@@ -99,11 +99,11 @@ pub(super) enum Recipe {
 }
 
 impl Recipe {
-    pub(super) fn any() -> Self {
+    fn any() -> Self {
         [Self::Lock, Self::Mutex, Self::Exclusive, Self::Election, Self::Read, Self::Write][below(6)]
     }
 
-    pub(super) fn prefix(self) -> &'static str {
+    fn prefix(self) -> &'static str {
         match self {
             Self::Read => "name/read/",
             Self::Write => "name/write/",
@@ -112,12 +112,12 @@ impl Recipe {
     }
 
     /// The prefix of the keys that a call waits for.
-    pub(super) fn blocking_prefix(self) -> &'static str {
+    fn blocking_prefix(self) -> &'static str {
         if matches!(self, Self::Read) { "name/write/" } else { self.prefix() }
     }
 
     /// Acquires and releases, and returns the fencing token.
-    pub(super) async fn pass(self, session: &Session) -> Result<i64> {
+    async fn pass(self, session: &Session) -> Result<i64> {
         let guard = match self {
             Self::Lock => Lock::new(session, "name").lock().await?,
             Self::Mutex => Mutex::new(session, "name").lock().await?,
@@ -167,131 +167,69 @@ fn a_restarted_program_keeps_its_place_and_token_and_leaves_no_key() {
 }
 
 #[test]
-fn a_session_on_the_callers_lease_gives_up_behind_a_dead_process_and_deletes_none_of_its_keys() {
+fn without_regain_a_call_waits_until_the_key_of_another_process_is_deleted() {
     for_each_seed(async || {
         let (crash, recipe) = (Crash::new(), Recipe::any());
-        let left = 1 + below(3);
-        for _ in 0..left {
-            crash.leave(recipe.blocking_prefix());
-        }
-        let session = crash.on_lease().await;
-        let mut pass = pin!(recipe.pass(&session));
-
-        // The earlier process ends only after the new one has started.
-        assert!(timeout(TTL / 2, &mut pass).await.is_err());
-        crash.cluster.state().store.renew(crash.lease.0);
-        assert!(timeout(TTL, &mut pass).await.is_err(), "the earlier process may still hold the lock");
-        assert_eq!(timeout(3 * TTL, pass).await.unwrap().unwrap_err().kind(), ErrorKind::AbandonedKey);
-
-        sleep(SECOND).await;
-        assert_eq!(crash.keys(), left);
-        assert!(!session.is_lost());
+        let old_token = crash.leave(recipe.blocking_prefix());
+        let session = crash.restart_in_any_way().await;
+        assert_waits_for_oldest_key(&crash, recipe, &session, old_token).await;
     });
 }
 
+/// As in Go, a `Mutex` or `Election::new` on a saved lease takes that key for its own.
 #[test]
-fn a_reader_gives_up_behind_a_writer_that_waits_for_its_dead_predecessor() {
-    for_each_seed(async || {
-        let crash = Crash::new();
-        crash.leave("name/read/");
-        let other = Session::new(&crash.cluster.client(), 120).await.unwrap();
-        let mut write = pin!(Recipe::Write.pass(&other));
-        assert_waits(&mut write).await;
-
-        let session = crash.on_lease().await;
-        let read = timeout(4 * TTL, Recipe::Read.pass(&session)).await;
-        assert_eq!(read.expect("the two wait for each other").unwrap_err().kind(), ErrorKind::AbandonedKey);
-    });
-}
-
-/// One call has given up. A process that then starts to renew the lease must be seen by the next call.
-#[test]
-fn an_earlier_absence_of_other_renewers_is_forgotten() {
-    for_each_seed(async || {
-        let crash = Crash::new();
-        crash.leave("name/");
-        let session = crash.on_lease().await;
-        timeout(4 * TTL, Recipe::Lock.pass(&session)).await.unwrap().unwrap_err();
-
-        let mut pass = pin!(Recipe::Lock.pass(&session));
-        for _ in 0..12 {
-            assert!(timeout(TTL / 3, &mut pass).await.is_err(), "the call has not waited");
-            crash.cluster.state().store.renew(crash.lease.0);
-        }
-    });
-}
-
-/// The other process renews at any phase, and misses renewals for almost a TTL at times.
-#[test]
-fn a_session_on_the_callers_lease_takes_no_lock_of_a_running_process() {
+fn without_regain_only_calls_like_gos_continue_with_the_key_that_is_named_after_the_lease() {
     for_each_seed(async || {
         let (crash, recipe) = (Crash::new(), Recipe::any());
-        crash.leave(recipe.blocking_prefix());
-        let session = crash.on_lease().await;
-        let mut pass = pin!(recipe.pass(&session));
-
-        let mut pause = SECOND * below(20) as u32;
-        for _ in 0..20 {
-            assert!(timeout(pause, &mut pass).await.is_err(), "both processes hold the lock");
-            crash.cluster.state().store.renew(crash.lease.0);
-            pause = if below(4) == 0 { TTL - SECOND } else { TTL / 3 };
+        let old_token = crash.leave_named_after_lease(recipe.blocking_prefix());
+        let session = crash.restart().await;
+        if matches!(recipe, Recipe::Mutex | Recipe::Election) {
+            assert_eq!(soon(recipe.pass(&session)).await, old_token);
+        } else {
+            assert_waits_for_oldest_key(&crash, recipe, &session, old_token).await;
         }
-        assert!(!session.is_lost());
+
+        let crash = Crash::new();
+        let old_token = crash.leave_named_after_lease(recipe.blocking_prefix());
+        assert_waits_for_oldest_key(&crash, recipe, &crash.on_lease().await, old_token).await;
     });
 }
 
-/// The other process renews just before this session does, which hides its renewal, but at least three times in a TTL.
+async fn assert_waits_for_oldest_key(crash: &Crash, recipe: Recipe, session: &Session, old_token: i64) {
+    let mut pass = pin!(recipe.pass(session));
+    assert!(timeout(10 * TTL, &mut pass).await.is_err(), "{recipe:?} did not wait");
+    assert_eq!((crash.keys(), session.is_lost()), (2, false));
+
+    let oldest = session.client().get("name/").first_by(SortBy::CreateRevision).await.unwrap();
+    crash.cluster.change(|state| state.store.delete(oldest.kvs[0].key.clone()));
+    assert!(soon(pass).await > old_token);
+}
+
 #[test]
-fn a_running_process_is_noticed_although_it_renews_in_step_with_the_samples() {
+fn a_lock_is_regained_after_calls_that_gave_up() {
     for_each_seed(async || {
         let crash = Crash::new();
-        crash.leave("name/");
-        let session = crash.on_lease().await;
-        let samples = |state: &ClusterState| state.calls.get(method::LEASE_TIME_TO_LIVE.path).copied().unwrap_or(0);
-        let holder = async {
-            loop {
-                let before = samples(&crash.cluster.state());
-                drop(timeout(TTL / 3, crash.cluster.until(|state| samples(state) > before)).await);
-                crash.cluster.state().store.renew(crash.lease.0);
-            }
-        };
-        tokio::select! {
-            biased;
-            passed = timeout(6 * TTL, Recipe::Lock.pass(&session)) => assert!(passed.is_err(), "{passed:?}"),
-            () = holder => {}
-        }
-        assert!(!session.is_lost());
-        assert!(samples(&crash.cluster.state()) < 6 * 20, "at most 20 in a TTL");
+        let token = crash.leave("name/");
+        let session = crash.restart_in_any_way().await;
+        let lock = Lock::new(&session, "name");
+        assert!(lock.try_lock().await.unwrap().is_none());
+        assert_waits(lock.lock()).await;
+
+        session.regain().await.unwrap();
+        let guard = soon(lock.lock()).await;
+        assert_eq!(guard.revision(), token);
+        assert!(timeout(4 * TTL, guard.lost()).await.is_err());
     });
 }
 
 #[test]
-fn a_session_on_the_callers_lease_waits_behind_the_lock_service_and_on_a_short_lease() {
-    for_each_seed(async || {
-        let (service, short, recipe) = (Crash::new(), Crash::with_ttl(3 * SECOND), Recipe::any());
-        service.leave_named_after_lease(recipe.blocking_prefix());
-        short.leave(recipe.blocking_prefix());
-        for (crash, ttl) in [(short, 3 * SECOND), (service, TTL)] {
-            let session = crash.on_lease().await;
-            let mut pass = pin!(recipe.pass(&session));
-            assert!(timeout(5 * ttl, &mut pass).await.is_err());
-
-            let oldest = session.client().get("name/").first_by(crate::SortBy::CreateRevision).await.unwrap();
-            assert_eq!(crash.keys(), 2);
-            crash.cluster.change(|state| state.store.delete(oldest.kvs[0].key.clone()));
-            soon(pass).await;
-        }
-    });
-}
-
-#[test]
-fn a_key_that_is_newer_than_the_session_is_not_abandoned() {
+fn without_regain_a_double_barrier_counts_the_key_of_another_process() {
     for_each_seed(async || {
         let crash = Crash::new();
-        let session = crash.on_lease().await;
-        crash.leave("name/");
-        assert!(timeout(5 * TTL, Recipe::Lock.pass(&session)).await.is_err());
-        assert!(!crash.cluster.state().calls.contains_key(method::LEASE_TIME_TO_LIVE.path));
+        crash.leave("name/waiters/");
+        let session = crash.restart_in_any_way().await;
+        let _inside = soon(DoubleBarrier::new(&session, "name", 2).enter()).await;
+        assert_eq!(crash.keys(), 2);
     });
 }
 

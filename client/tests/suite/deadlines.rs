@@ -359,24 +359,21 @@ const SHORTCUTS: [&str; 6] = [
 const WITHOUT_ANSWER: [&str; 3] = ["connection::ready", "connect::open_socket", "forward::forward_stream"];
 
 /// Files, and single futures, that users of the library cannot reach although they say `pub`.
-const INTERNAL: [&str; 26] = [
+const INTERNAL: [&str; 23] = [
     "budget.rs",
     "cache/source.rs",
     "cache/task.rs",
     "lease/liveness.rs",
-    "lease/other_renewers.rs",
     "lease/own_keys.rs",
     "login.rs",
     "login/attempts.rs",
     "login/token_check.rs",
     "login/waiters.rs",
     "own_requests.rs",
-    "recipes/abandoned.rs",
     "recipes/claim.rs",
     "recipes/entry.rs",
     "recipes/inheritance.rs",
     "recipes/keeper.rs",
-    "recipes/take_over.rs",
     "recipes/waiting.rs",
     "runtime::sleep_independently",
     "tls::handshake",

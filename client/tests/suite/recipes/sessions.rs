@@ -1,16 +1,14 @@
 //! Sessions from an existing lease, and sessions that replace themselves.
 
-use std::time::Duration;
-
 use kvorum_client::recipes::lock::Lock;
 use kvorum_client::recipes::mutex::Mutex;
 use kvorum_client::recipes::recovery::RecoveringSession;
 use kvorum_client::recipes::session::Session;
-use kvorum_client::{Client, Compare, Config, EtcdError, Header, LeaseEnd};
+use kvorum_client::{Client, Config, EtcdError, Header, LeaseEnd};
 use kvorum_testkit::{process, tools};
 
 use super::tampering::{drop_after, lasting};
-use crate::world::{CURRENT_SERVERS, Kind, LONG, Mode, World, run_on, tests_on};
+use crate::world::{Kind, LONG, Mode, World, run_on, tests_on};
 
 tests_on!(
     crate::world::ALL_SERVERS => a_session_resumes_a_lease,
@@ -37,12 +35,6 @@ async fn a_lock_is_regained_with_its_token(world: World) {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_lock_is_taken_over_only_after_the_last_other_renewer_has_stopped() {
-    run_on(CURRENT_SERVERS, &[], take_over_a_lock);
-}
-
-#[test]
-#[ignore = "needs etcd"]
 fn a_session_resumes_a_lease_behind_etcds_proxy() {
     let Some(etcd) = &tools::or_skip(tools::etcd()) else { return };
     run_on(&[Kind::Etcd37], &[], async |mut world: World| {
@@ -50,26 +42,6 @@ fn a_session_resumes_a_lease_behind_etcds_proxy() {
         world.client = Client::connect_with(Config::new(proxy.address()).request_timeout(LONG)).await.unwrap();
         a_lock_is_regained_with_its_token(world).await;
     });
-}
-
-async fn take_over_a_lock(world: World) {
-    const TTL: Duration = Duration::from_secs(10);
-    let client = &world.client.in_namespace("app/");
-    let holder = Client::connect(world.direct_url()).await.unwrap();
-    let renewed = holder.lease().hold(TTL.as_secs() as i64).await.unwrap();
-    let token = client.put(FOREIGN_KEY, "").with_lease(renewed.id()).await.unwrap().revision();
-
-    let session = Session::from_lease(client, renewed.id()).await.unwrap();
-    let lock = Lock::new(&session, "lock");
-    let mut locking = std::pin::pin!(lock.lock());
-    assert!(tokio::time::timeout(3 * TTL, &mut locking).await.is_err(), "the holder still runs");
-
-    drop(renewed);
-    let guard = locking.await.unwrap();
-    assert!(guard.revision() > token);
-    let was_owner = Compare::create_revision(FOREIGN_KEY).equals(token);
-    assert!(!client.txn().when(was_owner).await.unwrap().succeeded);
-    assert!(client.txn().when(guard.is_owner()).await.unwrap().succeeded);
 }
 
 async fn a_session_resumes_a_lease(world: World) {
