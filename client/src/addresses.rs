@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, BinaryHeap, HashSet, LinkedList, VecDeque};
-use std::sync::mpsc::Receiver;
 
 /// One address or several: a string, any iterator of strings, or an array, slice, vector, set or other collection
 /// of the standard library. Pass other collections with `.into_iter()`.
@@ -111,8 +110,7 @@ macro_rules! collections {
 }
 
 collections!(
-    <T> BTreeSet<T>, <T> BinaryHeap<T>, <T> Box<[T]>, <T, S> HashSet<T, S>, <T> LinkedList<T>, <T> Option<T>,
-    <T> Receiver<T>, <T> VecDeque<T>
+    <T> BTreeSet<T>, <T> BinaryHeap<T>, <T> Box<[T]>, <T, S> HashSet<T, S>, <T> LinkedList<T>, <T> VecDeque<T>
 );
 
 /// Accepts a result such as that of `std::env::var`. `Ok` is split like a single string, and `Err` gives no address.
@@ -124,8 +122,6 @@ where
         self.into_iter().flat_map(|addresses| addresses.into().into_addresses()).collect()
     }
 }
-
-collections!(@one <T, E> &Result<T, E>);
 
 /// Returns an address with its password hidden, for messages. A password may contain any character, so everything
 /// between the scheme and the last `@` is hidden.
@@ -198,7 +194,6 @@ mod tests {
             (list.iter().into_addresses(), &list),
             ("a:1,b:2".split(',').into_addresses(), &list),
             (std::collections::BTreeSet::from(["b:2", "a:1"]).into_addresses(), &list),
-            ((&Some(a.clone())).into_addresses(), &list[..1]),
             (Ok::<_, ()>("a:1,b:2").into_addresses(), &list),
             ("".into_addresses(), &[]),
             // In a list, each string is one address, which may contain a comma.
