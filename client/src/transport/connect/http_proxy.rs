@@ -1,5 +1,13 @@
 //! Connections through the proxy in `HTTPS_PROXY`, by the rules of Go and its gRPC. No error text contains the proxy's
 //! password.
+//!
+//! hyper-util 0.1.23 cannot replace this module:
+//!
+//! - Its matcher has curl's rules. It sends `localhost` to the proxy, ignores `host:port` and `*.example.org` in
+//!   `NO_PROXY`, and lets `.example.org` match `example.org`. It ends a password at its first `@`, so that the rest
+//!   becomes a part of the proxy's address.
+//! - Its tunnel drops the bytes that arrive together with the proxy's answer, and a member without TLS sends its HTTP/2
+//!   settings at once.
 
 use std::io;
 use std::net::IpAddr;
