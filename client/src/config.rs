@@ -184,6 +184,8 @@ impl Config {
     ///
     /// A `time` of zero disables these pings. A watch then does not notice that the server's machine or network has
     /// failed, until a call times out on its connection: a timeout on a silent connection still causes a ping.
+    ///
+    /// The client uses no TCP keep-alive, because these pings detect failures sooner, also behind proxies.
     #[must_use]
     pub fn keepalive(mut self, time: Duration, timeout: Duration) -> Self {
         self.keepalive_time = if time.is_zero() { time } else { time.max(KEEPALIVE_TIME_MIN) };

@@ -1,5 +1,5 @@
 //! Responses: etcd's own messages under the names that clientv3 uses, with extension traits for the fields that are
-//! read most often.
+//! read most often. Revisions are plain `i64`s, because a newtype would need a second set of message types.
 //!
 //! ```no_run
 //! # async fn example(client: kvorum_client::Client) -> Result<(), Box<dyn std::error::Error>> {
