@@ -1,15 +1,16 @@
-//! Checks the promise of VERSIONS.md that programs keep working. Each release has a program that uses what it added to
-//! the Rust interfaces, a file in `lists` with what it added to flags, routes, metrics and `kvorumpb`, and a file in
-//! `commands` with command lines and their effects. None of them is ever changed to make a test pass. The programs use
-//! no crate of this workspace but `kvorum-client` and `kvorum-server`.
+//! Checks the promise of VERSIONS.md that a program for the last release keeps working. The Rust programs, one for each
+//! subject, use what that release's manual and visible rustdoc show, and no crate of this workspace but `kvorum-client`
+//! and `kvorum-server`. `lists` has the release's flags, routes, metrics and `kvorumpb`, `commands` its command lines
+//! with their effects, and `charts` values for its Helm chart. These files change only for a new release, or together
+//! with an upgrade step in the changelog.
 //!
-//! To add a release, at its commit:
+//! To record a release, at its commit:
 //!
-//! 1. Run `KVORUM_RECORD_RELEASE=NAME cargo test -p kvorum-promises`, which writes `lists/NAME.txt`. Add new pages to
-//!    `lists::PAGES` first.
-//! 2. Write `release_NAME.rs` with every public item that no earlier program uses, and run it below.
-//! 3. Write `commands/NAME.txt`, as `commands/README.md` describes: a line for each new command, and for each form of
-//!    input that the release accepts first. The tests read it once the release's data are stored.
+//! 1. Add new pages to `lists::PAGES`. Once the tests pass, delete the previous release's list, and run
+//!    `KVORUM_RECORD_RELEASE=NAME cargo test -p kvorum-promises`, which writes `lists/NAME.txt`.
+//! 2. Add each public item that the release introduces to the program for its subject.
+//! 3. Rename the files in `commands` and `charts` to `NAME.txt`. Add each new command, form of input and chart value;
+//!    `commands/README.md` describes the lines. The tests read them once the release's data are stored.
 //! 4. Name the release in VERSIONS.md.
 
 // Programs deny warnings, so a deprecation breaks them.
@@ -17,57 +18,54 @@
 
 #[macro_use]
 mod forms;
+
+mod administration;
+mod caches;
 mod chart;
 mod command_lines;
-mod edges;
+mod connections;
+mod keys;
 mod lists;
-mod release_1ad69ef8;
-mod release_49e52aa5;
-mod release_6107341b;
-mod release_966bc37;
-mod release_9dac23fd;
-mod release_f00b1c95;
-mod release_f1c0894_client;
-mod release_f1c0894_server;
+mod messages;
+mod recipes;
+mod server;
+
+use std::path::Path;
 
 use kvorum_testkit::{Folder, run};
 
-#[test]
-fn a_client_of_f1c0894_works() {
-    run(async { release_f1c0894_client::run(Folder::new().path()).await.expect("the program succeeds") });
+type Outcome = Result<(), Box<dyn std::error::Error>>;
+
+fn check(program: impl AsyncFnOnce(&Path) -> Outcome) {
+    run(async { program(Folder::new().path()).await.expect("the program succeeds") });
 }
 
 #[test]
-fn an_embedded_member_of_f1c0894_works() {
-    run(async { release_f1c0894_server::run(Folder::new().path()).await.expect("the program succeeds") });
+fn a_program_connects() {
+    check(connections::run);
 }
 
 #[test]
-fn a_program_of_966bc37_works() {
-    run(async { release_966bc37::run(Folder::new().path()).await.expect("the program succeeds") });
+fn a_program_uses_keys() {
+    check(keys::run);
 }
 
 #[test]
-fn a_program_of_49e52aa5_works() {
-    run(async { release_49e52aa5::run(Folder::new().path()).await.expect("the program succeeds") });
+fn a_program_keeps_a_cache() {
+    check(caches::run);
 }
 
 #[test]
-fn a_program_of_6107341b_works() {
-    run(async { release_6107341b::run(Folder::new().path()).await.expect("the program succeeds") });
+fn a_program_uses_recipes() {
+    check(recipes::run);
 }
 
 #[test]
-fn a_program_of_9dac23fd_works() {
-    run(async { release_9dac23fd::run(Folder::new().path()).await.expect("the program succeeds") });
+fn a_program_manages_a_cluster() {
+    check(administration::run);
 }
 
 #[test]
-fn a_program_of_f00b1c95_works() {
-    run(async { release_f00b1c95::run(Folder::new().path()).await.expect("the program succeeds") });
-}
-
-#[test]
-fn a_program_of_1ad69ef8_works() {
-    run(async { release_1ad69ef8::run(Folder::new().path()).await.expect("the program succeeds") });
+fn a_program_embeds_a_member() {
+    check(server::run);
 }
