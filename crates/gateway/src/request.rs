@@ -12,7 +12,7 @@ use kvorum_api::nested;
 use kvorum_api::prost::encoding::encode_varint;
 use kvorum_base::golang::quote;
 
-use crate::scalars::{UNICODE_ESCAPE_BYTES, decode_base64, parse_integer, parse_quoted_integer, unescape};
+use crate::scalars::{UNICODE_ESCAPE_BYTES, decode_base64, parse_integer, unescape};
 use crate::scanner::SyntaxError;
 
 /// Go's limit for nested messages.
@@ -397,7 +397,7 @@ fn kind_name(kind: Kind) -> &'static str {
 }
 
 fn integer(token: &Token<'_>) -> Option<i128> {
-    token.text.as_deref().map_or_else(|| parse_integer(token.raw), parse_quoted_integer)
+    parse_integer(token.text.as_deref().unwrap_or(token.raw))
 }
 
 #[cfg(test)]
@@ -427,6 +427,15 @@ mod tests {
 
     fn put(json: &str) -> Result<pb::PutRequest, String> {
         read("/etcdserverpb.KV/Put", json)
+    }
+
+    #[test]
+    fn a_quoted_integer_has_nothing_around_it() {
+        let lease = |text| put(&format!(r#"{{"lease":"{text}"}}"#)).ok().map(|put| put.lease);
+        assert_eq!(["5", "0.5e1"].map(lease), [Some(5); 2]);
+        for text in ["5,000", "5 s", "0.5e1%", "5é", "5s", "5_000", "05", "5.0.0", "5-", " 5", "5 "] {
+            assert_eq!(lease(text), None, "{text}");
+        }
     }
 
     #[test]

@@ -1,5 +1,4 @@
-//! Reads integers, bytes and escaped characters from their spellings in JSON. A spelling that a release has accepted
-//! must keep its meaning.
+//! Reads integers, bytes and escaped characters from their spellings in JSON, as etcd does.
 
 use std::borrow::Cow;
 
@@ -30,14 +29,6 @@ pub fn parse_integer(text: &str) -> Option<i128> {
         sum += i128::from(digit) * i128::from(10_u64.checked_pow(power)?);
     }
     Some(if number.starts_with('-') { -sum } else { sum })
-}
-
-/// Reads the integer with which a string begins. Text that is set apart from the number is ignored, as in `5 s` and
-/// `1,000`, unless it ends with a space. etcd refuses such text, but earlier releases of Kvorum accept it.
-pub fn parse_quoted_integer(text: &str) -> Option<i128> {
-    let (number, suffix) = split_number(text)?;
-    let is_attached = suffix.starts_with(|letter: char| letter.is_ascii_alphanumeric() || "+-._".contains(letter));
-    if is_attached || suffix.ends_with(char::is_whitespace) { None } else { parse_integer(number) }
 }
 
 /// Decodes base64 in either alphabet of RFC 4648, with or without padding and line breaks.
@@ -112,16 +103,6 @@ mod tests {
             ("0x1", None),
         ] {
             assert_eq!(parse_integer(text), value, "{text}");
-        }
-    }
-
-    #[test]
-    fn separate_text_may_follow_a_quoted_integer() {
-        for text in ["5", "5 s", "5,000", "0.5e1%", "5é"] {
-            assert_eq!(parse_quoted_integer(text), Some(5), "{text}");
-        }
-        for text in ["5s", "5_000", "05", "5.0.0", "5-", " 5", "5 ", "5 s\n"] {
-            assert_eq!(parse_quoted_integer(text), None, "{text}");
         }
     }
 
