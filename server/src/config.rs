@@ -2,7 +2,6 @@
 //! file. Every check is that of the program `kvorum`; nothing is decided here.
 
 use std::fmt;
-use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,8 +13,6 @@ use crate::log::{LogConfig, Value};
 use crate::tls::TlsOptions;
 use crate::urls::Url;
 
-#[doc(hidden)]
-pub use kvorum_config::TracesConfig;
 #[doc(inline)]
 pub use kvorum_config::{
     AutoCompaction, BufferLimits as HeldLimits, ClusterState, ConnectionLimits, Failure, FeatureGates, Notice,
@@ -98,16 +95,6 @@ settings! {
         warning_apply_duration: Duration, warning_unary_request_duration: Duration, enable_grpc_gateway: bool,
         connection_threads: usize, cors: Vec<String>, host_whitelist: Vec<String>,
         connection_limits: ConnectionLimits, proposal_limits: ProposalLimits,
-    }
-}
-
-/// Gives tests the server's own form of the settings that this `Config` was made from.
-#[doc(hidden)]
-impl Deref for Config {
-    type Target = Grouped;
-
-    fn deref(&self) -> &Grouped {
-        &self.rest
     }
 }
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kvorum_client::Client;
+use kvorum_config::TracesConfig;
 use kvorum_embedded::Member;
-use kvorum_server::config::TracesConfig;
 use kvorum_testkit::traces::Collector;
 use opentelemetry::Context;
 use opentelemetry::trace::{FutureExt, SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState};

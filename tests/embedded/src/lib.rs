@@ -60,7 +60,7 @@ impl Member {
     /// Creates a member with folder and addresses, without starting it.
     pub fn prepare(change: impl FnOnce(&mut Config)) -> Member {
         let folder = Folder::new();
-        let mut config = Config::clone(&kvorum_server::embed::config(&folder.join("data")));
+        let mut config = *kvorum_server::embed::config(&folder.join("data")).rest;
         config.listen.listen_peer_urls = vec![url(&free_url())];
         change(&mut config);
         Member { config, running: None, client: OnceLock::new(), folder }

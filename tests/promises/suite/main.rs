@@ -6,12 +6,12 @@
 //!
 //! To record a release, at its commit:
 //!
-//! 1. Add new pages to `lists::PAGES`. Once the tests pass, delete the previous release's list, and run
+//! 1. Add new pages to `lists::PAGES`. Once the tests pass, run
 //!    `KVORUM_RECORD_RELEASE=NAME cargo test -p kvorum-promises`, which writes `lists/NAME.txt`.
 //! 2. Add each public item that the release introduces to the program for its subject.
 //! 3. Rename the files in `commands` and `charts` to `NAME.txt`. Add each new command, form of input and chart value;
 //!    `commands/README.md` describes the lines. The tests read them once the release's data are stored.
-//! 4. Name the release in VERSIONS.md.
+//! 4. When those data are stored, delete the previous release's list, and name the release in VERSIONS.md.
 
 // Programs deny warnings, so a deprecation breaks them.
 #![deny(deprecated)]

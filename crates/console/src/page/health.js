@@ -32,7 +32,7 @@ function problemOf(id, diagnosis) {
   if (view?.unavailable && !view.has_no_diagnostics) return "no answer";
   if (view && !view.unavailable && !view.leader) return "no leader";
 
-  // Notices have no severity. Incidents are over, also if a member before 0.4 does not say so.
+  // Notices have no severity. Incidents are over.
   const current = presentAndEnded(diagnosis)[0].filter(({ severity, cause }) => severity && !cause.startsWith("recent-"));
   return current.find(({ member_id }) => member_id === id)?.cause.replaceAll("-", " ");
 }

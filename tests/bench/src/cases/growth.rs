@@ -61,7 +61,7 @@ fn run(trial: &Trial) -> Result<Vec<Row>, String> {
     rows.push(recovery::join(trial, &server, label("a new member"))?.0);
 
     // etcd ignores this. Anonymous memory is then nearly all index.
-    server.member.set_environment(vec![("ETCD_VALUE_BUDGET_BYTES".to_owned(), "0".into())]);
+    server.member.set_environment(vec![("KVORUM_VALUE_BUDGET_BYTES".to_owned(), "0".into())]);
     server.kill();
     server.resume_within(recovery::RECOVERY_TIME_MAX)?;
     beside::settle();
