@@ -21,7 +21,7 @@ pub use charge::{Charge, Grant, Wait};
 use closing::Progress;
 pub use closing::{Closing, ClosingReason, Eviction};
 pub use reading::Alert;
-pub use rejection::{BufferCaps, SortRejection};
+pub use rejection::{BufferLimits, SortRejection};
 pub use thread::Accounts;
 
 use crate::budget::Budget;

@@ -42,7 +42,7 @@ mod tests;
 mod waiting_line;
 
 pub use account::{
-    Account, Accounts, Alert, BufferCaps, Charge, Closing, ClosingReason, Eviction, Grant, SortRejection, Wait,
+    Account, Accounts, Alert, BufferLimits, Charge, Closing, ClosingReason, Eviction, Grant, SortRejection, Wait,
 };
 pub use budget::{Budget, ThreadReport};
 pub use holdings::{Pool, Purpose};

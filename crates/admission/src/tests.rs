@@ -19,7 +19,7 @@ fn budget() -> Arc<Budget> {
 }
 
 fn account() -> Rc<Account> {
-    Accounts::new(&budget(), 0, BufferCaps::NONE).open(None)
+    Accounts::new(&budget(), 0, BufferLimits::default()).open(None)
 }
 
 /// Runs a test with the accounts of two threads.
@@ -28,7 +28,7 @@ fn run(test: impl AsyncFnOnce([Rc<Accounts>; 2])) {
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let budget = budget();
-        let threads = [0, 1].map(|thread| Accounts::new(&budget, thread, BufferCaps::NONE));
+        let threads = [0, 1].map(|thread| Accounts::new(&budget, thread, BufferLimits::default()));
         for accounts in threads.clone() {
             tokio::task::spawn_local(Rc::clone(&accounts).serve());
             tokio::task::spawn_local(async move { while accounts.until_alert().await == Alert::Measure {} });
@@ -100,7 +100,8 @@ fn a_grant_that_is_not_taken_goes_to_the_next_call() {
 fn many_threads_get_no_more_than_one() {
     let granted_mib = [1, 128].map(|threads| {
         let budget = Arc::new(Budget::new(PLAN, StoreMemory::default(), threads));
-        let threads = Vec::from_iter((0..threads).map(|thread| Accounts::new(&budget, thread, BufferCaps::NONE)));
+        let threads =
+            Vec::from_iter((0..threads).map(|thread| Accounts::new(&budget, thread, BufferLimits::default())));
         let held = Vec::from_iter(threads.iter().flat_map(|accounts| fill(|| accounts.open(None))));
         held.len()
     });
@@ -150,7 +151,7 @@ fn a_steady_flood_starves_neither_its_own_calls_nor_those_of_other_sizes() {
 
 #[test]
 fn any_number_of_small_holdings_leaves_room_for_a_larger_call() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     for pool in Pool::ALL {
         let grant = |bytes| accounts.open(None).grant(pool, bytes).now_or_never();
         let _held = Vec::from_iter((0..10_000).map(|_| grant(pool.small_holding_bytes()).expect("it never waits")));
@@ -160,7 +161,7 @@ fn any_number_of_small_holdings_leaves_room_for_a_larger_call() {
 
 #[test]
 fn a_full_log_takes_only_one_small_write_of_each_further_connection() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let _full = accounts.open(None).charge(Purpose::Log, 100 * MIB);
     let write_twice = |_| {
         let account = accounts.open(None);
@@ -244,7 +245,7 @@ fn a_connection_that_waits_for_the_disk_has_not_stalled() {
 
 #[test]
 fn only_connections_that_hold_much_are_refused() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let mut held = [0, 4 * MIB, 1_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
     let anonymous_bytes = PLAN.ceiling() - (171 << 20);
     let measured = Measurement { anonymous_bytes, connections: 20, ..Measurement::default() };
@@ -269,7 +270,7 @@ fn waiting_calls_borrow_only_what_the_process_does_not_use() {
 
 #[test]
 fn a_flood_does_not_get_the_calls_of_a_modest_connection_refused() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let held = [120 * MIB, 200_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
     for (connections, expected) in [(100, [true, false]), (1_000, [true, true])] {
         measure(held[0].account().budget(), 0, connections, 235);
@@ -317,7 +318,7 @@ fn watchers_do_not_take_the_memory_of_calls_at_once() {
 
 #[test]
 fn a_flood_of_calls_stops_only_connections_with_very_many_watchers() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let flood = accounts.open(None).charge(Purpose::Call, 140 * MIB);
     let held = [MIB, 20 * MIB].map(|bytes| accounts.open(None).charge(Purpose::Stream, bytes));
     let budget = flood.account().budget();
@@ -350,7 +351,7 @@ fn a_sort_loses_its_share_only_if_the_process_would_exceed_its_ceiling() {
 
 #[test]
 fn a_large_sort_leaves_room_for_a_smaller_one() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let _large = accounts.open(None).charge(Purpose::Call, 101 * MIB);
     assert!(matches!(sort(&mut accounts.open(None).charge(Purpose::Call, 0)), (45, SortRejection::Busy { .. })));
 }
@@ -376,7 +377,8 @@ fn with_any_memory_reads_wait_before_their_connection_is_full() {
     let connection_bytes = crate::parameters::CONNECTION_BYTES_MAX;
     for limit_mib in [256, 512, 2_048, 8_192, 262_144] {
         let budget = Arc::new(Budget::new(MemoryPlan { limit: limit_mib << 20 }, StoreMemory::default(), 2));
-        let account = Accounts::new(&budget, 0, BufferCaps { connection_bytes, ..BufferCaps::NONE }).open(None);
+        let account =
+            Accounts::new(&budget, 0, BufferLimits { connection_bytes, ..BufferLimits::default() }).open(None);
         let mut reads = Vec::new();
         for number in 0..3_000 {
             assert!(!account.is_full(), "read {number} is rejected with {limit_mib} MiB");
@@ -435,7 +437,7 @@ fn a_database_in_a_tmpfs_gets_what_the_process_leaves() {
 
 #[test]
 fn those_who_hold_most_are_evicted_only_in_danger_and_only_until_the_process_fits() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let hold = |purpose, mib| accounts.open("10.0.0.1:1".parse().ok()).charge(purpose, mib * MIB);
     let held = [(Purpose::Served, 30), (Purpose::Call, 9), (Purpose::Stream, 7), (Purpose::Transfer, 0)];
     let held = held.map(|(purpose, mib)| hold(purpose, mib));
@@ -458,7 +460,7 @@ fn those_who_hold_most_are_evicted_only_in_danger_and_only_until_the_process_fit
 
 #[test]
 fn calls_of_an_ended_connection_do_not_satisfy_an_eviction() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let held = [30, 9].map(|mib| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Call, mib * MIB));
     held[0].account().record_end();
     measure(held[0].account().budget(), 0, 1, 241);
@@ -468,7 +470,7 @@ fn calls_of_an_ended_connection_do_not_satisfy_an_eviction() {
 
 #[test]
 fn requests_are_dropped_only_while_calls_overfill_the_process() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let held = [8_000, 30_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
     for (calls_mib, anonymous_mib, is_dropped) in [(50, 243, false), (50, 245, true), (5, 245, false), (50, 200, false)]
     {
@@ -480,7 +482,7 @@ fn requests_are_dropped_only_while_calls_overfill_the_process() {
 
 #[test]
 fn many_small_holders_are_evicted_too_but_not_for_bytes_that_they_share() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let hold = |bytes| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Transfer, bytes);
     let (idle, held) = (hold(10_000), Vec::from_iter((0..5_000).map(|_| hold(60_000))));
     let budget = idle.account().budget();
@@ -496,7 +498,7 @@ fn many_small_holders_are_evicted_too_but_not_for_bytes_that_they_share() {
 
 #[test]
 fn a_client_is_not_evicted_for_one_reply_beside_thousands_that_hold_a_little_less() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let hold = |bytes| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Transfer, bytes);
     let quiet = hold(30_000);
     let crowd = Vec::from_iter((0..1_300).map(|_| hold(15_000)));
@@ -510,7 +512,7 @@ fn a_client_is_not_evicted_for_one_reply_beside_thousands_that_hold_a_little_les
 #[test]
 fn the_newest_idle_connections_are_evicted_only_if_there_are_very_many() {
     for (connections, evicted) in [(300, 0), (3_000, 128)] {
-        let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+        let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
         let idle = Vec::from_iter((0..connections).map(|_| accounts.open("10.0.0.1:1".parse().ok())));
         measure(idle[0].budget(), 0, connections, 244);
         evict(&accounts);
@@ -521,7 +523,7 @@ fn the_newest_idle_connections_are_evicted_only_if_there_are_very_many() {
 
 #[test]
 fn a_connection_is_evicted_for_the_memory_that_its_burst_of_calls_has_left() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let idle = Vec::from_iter((0..100).map(|_| accounts.open("10.0.0.1:1".parse().ok())));
     idle[..50].iter().for_each(|account| account.record_accepted(512));
     measure(idle[0].budget(), 0, 100, 244);
@@ -542,7 +544,7 @@ fn memory_that_an_eviction_has_not_returned_causes_no_further_one() {
 
 #[test]
 fn a_silent_client_is_evicted_before_a_busy_one_that_holds_more() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let held = [6, 20].map(|mib| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Call, mib * MIB));
     for _ in 0..2 {
         accounts.sweep(Duration::from_secs(1));
@@ -556,7 +558,7 @@ fn a_silent_client_is_evicted_before_a_busy_one_that_holds_more() {
 
 #[test]
 fn a_client_that_has_waited_for_its_reply_is_not_silent() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let [reader, watcher, flood] = [(); 3].map(|()| accounts.open("10.0.0.1:1".parse().ok()));
     let _calls = [reader.charge(Purpose::Call, 4_000), flood.charge(Purpose::Call, 20 * MIB)];
     for _ in 0..3 {
@@ -573,7 +575,7 @@ fn a_client_that_has_waited_for_its_reply_is_not_silent() {
 
 #[test]
 fn hundreds_of_watchers_do_not_get_a_client_evicted_before_a_crowd_but_thousands_do() {
-    let accounts = Accounts::new(&budget(), 0, BufferCaps::NONE);
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let hold = |purpose, bytes| accounts.open("10.0.0.1:1".parse().ok()).charge(purpose, bytes);
     let _crowd = Vec::from_iter((0..1_300).map(|_| hold(Purpose::Call, 70_000)));
     let watching = [500, 2_000].map(|watchers| hold(Purpose::Stream, watchers * 400));
@@ -653,7 +655,7 @@ fn a_modest_read_passes_large_ones_beside_a_full_index() {
 
 #[test]
 fn the_cap_of_a_connection_falls_as_its_thread_fills() {
-    let limits = BufferCaps { connection_bytes: 2 * MIB, thread_bytes: 3 * MIB, connection_bytes_floor: MIB };
+    let limits = BufferLimits { connection_bytes: 2 * MIB, thread_bytes: 3 * MIB, connection_bytes_floor: MIB };
     let accounts = Accounts::new(&budget(), 0, limits);
     for (of_others, cap) in [(0, 2 * MIB), (3 * MIB, MIB), (6 * MIB, LARGE_MESSAGE_BYTES_MIN)] {
         let _others = accounts.open(None).charge(Purpose::Transfer, of_others);

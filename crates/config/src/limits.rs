@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub use kvorum_admission::BufferLimits;
 use kvorum_replica::limits::{UNSYNCED_BYTES_MAX, UNSYNCED_ENTRIES_MAX};
 
 /// The default of `--backend-batch-interval`: the longest time that an applied change is only in the log.
@@ -69,29 +70,6 @@ impl Default for ConnectionLimits {
             peer_head_time: Duration::from_secs(5),
             client_connections: None,
             held: BufferLimits::default(),
-        }
-    }
-}
-
-/// Limits for buffered bytes: replies that clients do not read and messages that they do not finish. When a limit is
-/// reached, further calls on the connection are refused with "too many requests".
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BufferLimits {
-    pub connection_bytes: usize,
-    /// The limit for all connections of one thread together. Above this limit, each connection that buffers more than
-    /// `connection_bytes_floor` counts as full; above twice the limit, so does each connection that buffers more than
-    /// one large message (64 KiB).
-    pub thread_bytes: usize,
-    pub connection_bytes_floor: usize,
-}
-
-impl Default for BufferLimits {
-    fn default() -> Self {
-        Self {
-            connection_bytes: kvorum_admission::parameters::CONNECTION_BYTES_MAX,
-            // The memory budget limits the total. A fixed cap would reject calls for which a smaller member waits.
-            thread_bytes: usize::MAX,
-            connection_bytes_floor: 4 * 1024 * 1024,
         }
     }
 }

@@ -5,11 +5,11 @@
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
 
-use kvorum_admission::{BufferCaps, MemoryPlan};
+use kvorum_admission::MemoryPlan;
 use rustix::process::{Resource, getrlimit};
 
 use crate::limits::{
-    BufferLimits, DEFAULT_VALUE_BUDGET_BYTES_MAX, LOG_SEGMENTS_PER_SNAPSHOT_MAX, ProposalLimits, RESERVED_MEMORY_BYTES,
+    DEFAULT_VALUE_BUDGET_BYTES_MAX, LOG_SEGMENTS_PER_SNAPSHOT_MAX, ProposalLimits, RESERVED_MEMORY_BYTES,
     VALUE_MEMORY_DIVISOR,
 };
 use crate::machine::is_in_memory;
@@ -70,12 +70,6 @@ impl Config {
         let of_segments = self.effective_wal_segment_bytes().saturating_mul(LOG_SEGMENTS_PER_SNAPSHOT_MAX);
         of_segments.min(self.store.memory_plan().log_bytes())
     }
-}
-
-/// The same caps for admission control.
-pub fn buffer_caps(limits: BufferLimits) -> BufferCaps {
-    let BufferLimits { connection_bytes, thread_bytes, connection_bytes_floor } = limits;
-    BufferCaps { connection_bytes, thread_bytes, connection_bytes_floor }
 }
 
 /// The process's memory without mapped files, which the system cannot take back; `None` if that is unknown.

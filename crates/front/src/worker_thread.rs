@@ -10,7 +10,6 @@ use std::time::Duration;
 use kvorum_admission::{Accounts, Closing, ClosingReason};
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_base::scheduling;
-use kvorum_config::memory::buffer_caps;
 use kvorum_member::core::Core;
 use kvorum_watch::WatchConfig;
 use tokio::sync::mpsc;
@@ -80,7 +79,7 @@ async fn run(
     mut streams: mpsc::UnboundedReceiver<AcceptedConnection>,
     options: WorkerOptions,
 ) {
-    let accounts = Accounts::new(&core.budget, index, buffer_caps(options.connection.limits.held));
+    let accounts = Accounts::new(&core.budget, index, options.connection.limits.held);
     let dispatcher = worker::start(&core, resources, index, options.watch, &accounts);
     let config = Rc::new(options.connection);
     let mut stop = core.lifecycle.watch_stop();

@@ -3,22 +3,31 @@
 
 use super::{Account, Charge};
 use crate::holdings::Purpose;
-use crate::parameters::{HOLDING_PER_FREE_BYTE, LARGE_MESSAGE_BYTES_MIN, MODEST_BYTES, SMALL_HOLDING_BYTES};
+use crate::parameters::{
+    CONNECTION_BYTES_MAX, HOLDING_PER_FREE_BYTE, LARGE_MESSAGE_BYTES_MIN, MODEST_BYTES, SMALL_HOLDING_BYTES,
+};
 use crate::rules::Rule;
 
-/// Fixed caps that apply however large the memory is. A program that embeds a member can set them.
-#[derive(Clone, Copy, Debug)]
-pub struct BufferCaps {
+/// Fixed limits for buffered bytes, which apply however large the memory is: replies that clients do not read, and
+/// messages that they do not finish. At a limit, further calls on the connection get "too many requests".
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BufferLimits {
     pub connection_bytes: usize,
-    /// Once all connections of a thread hold this much, the cap of each falls to `connection_bytes_floor`. At twice as
-    /// much, it falls to one large message.
+    /// The limit for all connections of one thread together. Above it, the limit of each connection falls to
+    /// `connection_bytes_floor`. At twice as much, it falls to one large message (64 KiB).
     pub thread_bytes: usize,
     pub connection_bytes_floor: usize,
 }
 
-impl BufferCaps {
-    pub const NONE: Self =
-        Self { connection_bytes: usize::MAX, thread_bytes: usize::MAX, connection_bytes_floor: usize::MAX };
+impl Default for BufferLimits {
+    /// The memory budget limits a thread. A fixed limit would reject calls for which a smaller member waits.
+    fn default() -> Self {
+        Self {
+            connection_bytes: CONNECTION_BYTES_MAX,
+            thread_bytes: usize::MAX,
+            connection_bytes_floor: 4 * 1024 * 1024,
+        }
+    }
 }
 
 /// Why a sort must end.
@@ -59,10 +68,10 @@ impl Account {
         !has_too_many && !self.must_stop_at(bytes)
     }
 
-    /// Whether the connection has reached one of the [`BufferCaps`].
+    /// Whether the connection has reached one of the [`BufferLimits`].
     #[inline]
     pub fn is_at_cap(&self) -> bool {
-        let BufferCaps { connection_bytes, thread_bytes, connection_bytes_floor } = self.all.caps;
+        let BufferLimits { connection_bytes, thread_bytes, connection_bytes_floor } = self.all.caps;
         let cap = match self.all.bytes() {
             total if total < thread_bytes => connection_bytes,
             total if total / 2 < thread_bytes => connection_bytes_floor,

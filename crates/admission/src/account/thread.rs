@@ -12,7 +12,7 @@ use slab::Slab;
 
 use super::closing::Progress;
 use super::reading::Reading;
-use super::{Account, BufferCaps};
+use super::{Account, BufferLimits};
 use crate::budget::Budget;
 use crate::budget::reports::{ThreadReport, largest_sum};
 use crate::holdings::{Holdings, Pool, SizeClass, call_bytes};
@@ -23,7 +23,7 @@ use crate::waiting_line::Caller;
 pub struct Accounts {
     pub(super) ledger: Ledger,
     pub(super) thread: usize,
-    pub(super) caps: BufferCaps,
+    pub(super) caps: BufferLimits,
     pub(super) open: RefCell<Slab<Weak<Account>>>,
     opened_count: Cell<usize>,
     /// The task of [`Self::serve`], unless it is woken already.
@@ -34,7 +34,7 @@ pub struct Accounts {
 }
 
 impl Accounts {
-    pub fn new(budget: &Arc<Budget>, thread: usize, caps: BufferCaps) -> Rc<Self> {
+    pub fn new(budget: &Arc<Budget>, thread: usize, caps: BufferLimits) -> Rc<Self> {
         assert!(thread < budget.threads(), "the budget knows all threads");
         Rc::new(Self {
             ledger: Ledger::new(Arc::clone(budget)),

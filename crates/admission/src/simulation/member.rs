@@ -12,12 +12,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Fault;
 use super::mix::{MIB, Mix};
 use super::process::{Block, Process};
-use crate::parameters::{CONNECTION_BYTES_MAX, SMALL_HOLDING_BYTES};
-use crate::{Accounts, Alert, Budget, BufferCaps, Charge, FilesInMemory, Measurement, PeerLimits, StoreMemory};
+use crate::parameters::SMALL_HOLDING_BYTES;
+use crate::{Accounts, Alert, Budget, BufferLimits, Charge, FilesInMemory, Measurement, PeerLimits, StoreMemory};
 
 /// The limits and intervals of the server.
 const SORTS_PER_THREAD: usize = 4;
-const CAPS: BufferCaps = BufferCaps { connection_bytes: CONNECTION_BYTES_MAX, ..BufferCaps::NONE };
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 const MEASURING_PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -69,7 +68,7 @@ impl Member {
         let budget = Arc::new(Budget::new(mix.plan, StoreMemory::default(), mix.threads));
         Self {
             process: Process::new(&mix),
-            threads: (0..mix.threads).map(|thread| Accounts::new(&budget, thread, CAPS)).collect(),
+            threads: (0..mix.threads).map(|thread| Accounts::new(&budget, thread, BufferLimits::default())).collect(),
             sort_turns: (0..mix.threads).map(|_| Semaphore::new(SORTS_PER_THREAD)).collect(),
             budget,
             mix,
