@@ -62,8 +62,7 @@ function showActivity(content, period, signal) {
   const ask = (method, request = { accept_recent: true }) => call(`diagnostics/${method}`, request, { signal });
   const examine = () =>
     Promise.all([
-      // Members of older versions have only the second method.
-      ask("examine").catch(() => ask("diagnose")),
+      ask("examine"),
       ask("slow-requests"),
       ask("report", { of_leader: true }).catch(() => ({})),
     ]);
