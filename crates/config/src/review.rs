@@ -8,6 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use kvorum_base::shell::unquoted;
+use kvorum_net::certs_dir::CertsDir;
 
 use super::arguments::Values;
 use super::flags::{self, Flag, Group, Kind, Value};
@@ -157,7 +158,7 @@ fn is_replaced_preset(Setting { flag, text, source }: &Setting, reason: &Reason,
 fn belongs_to_script(setting: &Setting, values: &Values) -> bool {
     let Setting { flag, text, source: Source::Variable(name) } = setting else { return false };
     let has_own_files = match flag.is(&flags::CERTS_DIR) {
-        true => certs_dir::has_other_tls(values) || values.is_given(flag),
+        true => certs_dir::has_other_tls(values) || values.is_given(flag) || CertsDir::new(text).is_of_other_program(),
         false => flag.group == Group::Security && flag.kind == Kind::Text && !values.is_default(flag),
     };
     let is_for_clients = name.ends_with("_ROOT_PASSWORD") && values.is_given(flag);

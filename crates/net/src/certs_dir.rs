@@ -106,6 +106,13 @@ impl CertsDir {
         paths.any(|path| mentions_our_authority(&path))
     }
 
+    /// Whether this folder has files, but none that `--certs-dir` is meant for. A missing or empty folder may be a
+    /// volume that is not mounted.
+    pub fn is_of_other_program(&self) -> bool {
+        let has_files = std::fs::read_dir(&self.0).is_ok_and(|mut entries| entries.next().is_some());
+        has_files && self.holders().is_ok_and(|holders| holders.is_empty()) && !self.is_from_kvorumutl()
+    }
+
     /// Says how to get a certificate that this folder lacks. `certs create` in a folder without the authority's key
     /// would make a second authority, which the cluster does not trust.
     pub fn remedy_for_missing(&self, holder: &Holder) -> String {

@@ -479,11 +479,13 @@ fn has_variable(flag: &Flag, prefix: &str) -> bool {
     prefix == KVORUMCTL_PREFIX || FLAGS_OF_ETCDCTL.contains(&flag.name)
 }
 
-/// Whether the command would lack TLS, or show another user's certificate, because `flag` is not set.
-fn is_unprotected_without(flag: &Flag, parsed: &Parsed) -> bool {
+/// Whether the command would lack TLS, or show another user's certificate, because `flag` is not set to `value`.
+fn is_unprotected_without(flag: &Flag, value: &str, parsed: &Parsed) -> bool {
     let has_any = |flags: &[&Flag]| flags.iter().any(|flag| parsed.is_given(flag));
     match flag.name {
-        name if name == CERTS_DIR.name => !has_any(&[&CERTS_DIR, &CACERT, &CERT]),
+        name if name == CERTS_DIR.name => {
+            !has_any(&[&CERTS_DIR, &CACERT, &CERT]) && !CertsDir::new(value).is_of_other_program()
+        }
         name if name == CERTS_USER.name => parsed.is_given(&CERTS_DIR) && !has_any(&[&CERTS_USER, &CERT]),
         _ => false,
     }
@@ -525,7 +527,7 @@ fn with_environment(parsed: &Parsed, environment: &[(String, String)]) -> Result
                 None => warnings.push(format!("Warning: unrecognized environment variable {name}")),
                 Some(flag) if !has_variable(flag, prefix) => {
                     let right = format!("{KVORUMCTL_PREFIX}{rest}");
-                    if !value.is_empty() && is_unprotected_without(flag, &parsed) {
+                    if !value.is_empty() && is_unprotected_without(flag, value, &parsed) {
                         let text = format!(
                             "{name} does not set --{}: rename it to {right}, or unset it if it belongs to another \
                              program",

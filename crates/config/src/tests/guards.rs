@@ -119,7 +119,7 @@ fn every_guard_that_is_misspelled_or_overridden_is_reported() {
 #[test]
 fn a_protection_of_our_own_with_the_prefix_of_etcd_stops_the_start_and_names_its_variable() {
     for (line, name, value) in [
-        ("", "CERTS_DIR", env!("CARGO_MANIFEST_DIR")),
+        ("", "CERTS_DIR", "/not/mounted"),
         ("", "REQUIRE_AUTH", "true"),
         ("", "ARCHIVE", "/a"),
         ("--archive=/a", "ARCHIVE_RECIPIENT", "age1"),
@@ -135,6 +135,17 @@ fn a_protection_of_our_own_with_the_prefix_of_etcd_stops_the_start_and_names_its
             assert!(config.is_none() && found.iter().any(|text| text.contains(&remedy)), "{name}, {file}: {found:?}");
         }
     }
+}
+
+#[test]
+fn the_certificates_of_a_script_for_etcd_stop_no_start() {
+    let folder = Folder::new();
+    let starts = || outcome("", &[("ETCD_CERTS_DIR", &folder.path().to_string_lossy())], "").0.is_some();
+    assert!(!starts(), "an empty folder may be a volume that is not mounted");
+    write(folder.path(), "ca.crt", "");
+    assert!(starts());
+    write(folder.path(), "member-default.crt", "");
+    assert!(!starts());
 }
 
 #[test]
@@ -363,7 +374,7 @@ fn what_is_plainly_not_meant_is_reported() {
     }
     assert_reported("", &[("ETCD_CONFIG_FILE", "other.yml")], "name: m", &["overridden by --config-file"]);
     assert_reported("", &[("KVORUM_CONFIG_FILE", "etcd.yml")], "", &["rename it to ETCD_CONFIG_FILE"]);
-    assert_reported("", &[("ETCD_CERTS_DIR", env!("CARGO_MANIFEST_DIR"))], "", &["rename it to KVORUM_CERTS_DIR"]);
+    assert_reported("", &[("ETCD_CERTS_DIR", "/not/mounted")], "", &["rename it to KVORUM_CERTS_DIR"]);
     assert_reported("", &[("ETCD_AUTO_REPAIR", "no"), ("KVORUM_AUTO_REPAIR", "true")], "", &["KVORUM_AUTO_REPAIR"]);
     assert_reported("", &[("ETCD_DATA_DIR", "/var/lib/kvorum")], "name: m", &["write data-dir at the top level"]);
 }

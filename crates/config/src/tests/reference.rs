@@ -47,7 +47,7 @@ settings decide that protection.
 - `ETCD_` in place of `KVORUM_` in the variable of `--certs-dir`, `--require-auth`, or a flag of the archive or the \
 audit log, unless that
   flag is set too. A script may still keep a release package in `ETCD_ARCHIVE`, and its own certificates in \
-`ETCD_CERTS_DIR` beside etcd's TLS flags.
+`ETCD_CERTS_DIR`.
 
 An empty value of one of etcd's flags asks for nothing, as in etcd's sample file. A path or password in another \
 variable that etcd lacks, such as
