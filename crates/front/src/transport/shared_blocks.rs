@@ -13,8 +13,8 @@ use kvorum_admission::parameters::SMALL_HOLDING_BYTES;
 use kvorum_admission::{Account, Charge, Purpose};
 use slab::Slab;
 
-/// The size of the largest block of JSON. A message keeps an end of at least this size for itself, so that each stalled client
-/// holds enough to be closed when calls wait for the blocks' memory.
+/// The size of the largest block of JSON. A message keeps an end of at least this size for itself, so that each stalled
+/// client holds enough to be closed when calls wait for the blocks' memory.
 const BLOCK_BYTES_MAX: usize = 2 * SMALL_HOLDING_BYTES;
 
 /// A message up to this length is not shared.
