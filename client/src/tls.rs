@@ -39,8 +39,6 @@ pub struct Tls {
     server_name: Option<String>,
     insecure_skip_verify: bool,
     provider: Option<Arc<CryptoProvider>>,
-    #[cfg(feature = "tls")]
-    handshake_provider: Option<Arc<CryptoProvider>>,
     rustls: Option<Arc<ClientConfig>>,
 }
 

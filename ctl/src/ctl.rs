@@ -23,7 +23,6 @@ mod elect;
 mod endpoint;
 mod get;
 mod global;
-mod handshake;
 mod hints;
 mod lease;
 mod line;

@@ -11,8 +11,8 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command
 }
 
-/// A command without the variables in which `cargo run` describes this package. ring's build script watches them: a
-/// cargo that inherits them builds ring and all that depends on it again, and so does the next one that does not.
+/// A command without the variables in which `cargo run` describes this package. A build script may watch them: a
+/// cargo that inherits them builds its crate and all above it again, and so does the next one that does not.
 pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use kvorum_net::certificate::Purpose;
-use kvorum_net::identity::{IdentityError, certified_key, signing_key};
+use kvorum_net::identity::{IdentityError, certified_key};
 use kvorum_net::trust::{self, AcceptAnyCertificate, ServerVerifier, Trusted};
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
-use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs};
+use tokio_rustls::rustls::crypto::aws_lc_rs;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{CertificateError, ClientConfig};
 
@@ -14,17 +14,8 @@ use super::{Tls, tls_error};
 use crate::error::Error;
 
 impl Tls {
-    /// For kvorumctl: uses this provider for the handshake. Unlike with [`Self::provider`], AWS-LC still checks
-    /// certificates, and signs with those client keys that the provider does not support.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn handshake_provider(mut self, provider: CryptoProvider) -> Self {
-        self.handshake_provider = Some(provider.into());
-        self
-    }
-
     pub(super) fn aws_lc_config(&self) -> Result<ClientConfig, Error> {
-        let provider = self.handshake_provider.clone().unwrap_or_else(|| aws_lc_rs::default_provider().into());
+        let provider = Arc::new(aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| tls_error("protocol versions", &error))?;
@@ -38,14 +29,11 @@ impl Tls {
         let Some((certificate, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
         let certificate_pem = certificate.read("the client certificate")?;
         let key_pem = key.read("the client key")?;
-        let mut identity = certified_key(&certificate_pem, &key_pem).map_err(|error| match error {
+        let identity = certified_key(&certificate_pem, &key_pem).map_err(|error| match error {
             IdentityError::Certificate(_) => certificate.tls_error("the client certificate", &error),
             IdentityError::Key(_) => key.tls_error("the client key", &error),
             IdentityError::Mismatch { .. } => certificate.tls_error("the client certificate and its key", &error),
         })?;
-        if let Some(key) = self.handshake_provider.as_ref().and_then(|provider| signing_key(provider, &key_pem)) {
-            identity.key = key;
-        }
         Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
     }
 

@@ -1,12 +1,11 @@
 //! Safe calls to the parts of AWS-LC that `aws-lc-rs` does not offer: decoding certificates (`x509`), verifying a
-//! certification path (`path`), keys of any size and format (`key`), and post-quantum keys from a seed (`ml_kem`).
+//! certification path (`path`), and keys of any size and format (`key`).
 //!
 //! All `unsafe` code about certificates is here, and no pointer leaves this module. It applies none of Go's rules.
 
 #![allow(unsafe_code)]
 
 pub mod key;
-pub mod ml_kem;
 pub mod path;
 pub mod x509;
 

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio_rustls::rustls::crypto::CryptoProvider;
-use tokio_rustls::rustls::sign::{CertifiedKey, SigningKey};
+use tokio_rustls::rustls::sign::CertifiedKey;
 
 use crate::certificate::{Certificate, Malformed};
 use crate::keys::{self, KeyError};
@@ -37,13 +36,6 @@ pub fn certified_key(certificate_file: &[u8], key_file: &[u8]) -> Result<Certifi
         return Err(IdentityError::Mismatch { matches_later_certificate });
     }
     Ok(CertifiedKey::new(chain.into_iter().map(Into::into).collect(), Arc::new(HandshakeKey(Arc::new(key)))))
-}
-
-/// The key that [`certified_key`] reads, for signatures by `provider`. `None` if that does not take it.
-#[must_use]
-pub fn signing_key(provider: &CryptoProvider, key_file: &[u8]) -> Option<Arc<dyn SigningKey>> {
-    let block = blocks(key_file).into_iter().find(keys::is_private_key)?;
-    provider.key_provider.load_private_key(block.content.try_into().ok()?).ok()
 }
 
 /// The certificates of a PEM file in DER; at least one.

@@ -2,7 +2,6 @@
 //! name cause and remedy, and never quote a key.
 
 pub use crate::aws_lc::key::{Curve, Hash, Key, KeyKind, MlDsa, Signing};
-pub use crate::aws_lc::ml_kem::MlKemKey;
 use crate::aws_lc::{key::KeyFault, x509::X509};
 use crate::pem::{Block, blocks, diagnose};
 
@@ -72,7 +71,7 @@ pub fn public_key(file: &[u8]) -> Result<Key, KeyError> {
     checked(key.ok_or(KeyError::NoPublicKey)??)
 }
 
-pub(crate) fn is_private_key(block: &Block) -> bool {
+fn is_private_key(block: &Block) -> bool {
     block.label.ends_with("PRIVATE KEY")
 }
 

@@ -362,7 +362,7 @@ impl TlsFiles {
             };
             std::fs::read(path).map_err(to_failure)
         };
-        let mut tls = Tls::new().handshake_provider(super::handshake::provider());
+        let mut tls = Tls::new();
         match (self.certificate.is_empty(), self.key.is_empty()) {
             (true, true) => {}
             (false, false) => tls = tls.identity_pem(read(&self.certificate)?, read(&self.key)?),

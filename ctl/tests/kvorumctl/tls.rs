@@ -150,7 +150,6 @@ fn certificate_errors_are_explained() {
     }
 }
 
-/// ring signs with the first four, and AWS-LC with the last.
 #[test]
 fn every_kind_of_client_key_signs() {
     let secured = TlsServer::new();
@@ -167,7 +166,7 @@ fn every_kind_of_client_key_signs() {
     }
 }
 
-/// Fails if anything in a call starts AWS-LC's random generator.
+/// Fails if AWS-LC seeds its random numbers from the processor's jitter, which `.cargo/config.toml` turns off.
 #[test]
 #[ignore = "needs etcdctl and bash"]
 fn a_call_costs_less_cpu_than_that_of_etcdctl() {

@@ -127,8 +127,8 @@ fn build_workspace_program(of_crate: &str, program: &str) -> PathBuf {
     build.current_dir(workspace_root()).args(["build", "--quiet", "--bin", program]);
     build.args(["--profile", if profile_folder().ends_with("release") { "release" } else { "test" }]);
     build.env("CARGO_TARGET_DIR", target_folder());
-    // `cargo test` sets these for the test. ring's build script watches them, so ring and all above it would be built
-    // again.
+    // `cargo test` sets these for the test. A build script may watch them, so that its crate and all above it would
+    // be built again.
     for (name, _) in std::env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
             build.env_remove(name);
