@@ -20,7 +20,8 @@
 use std::sync::Arc;
 
 use super::claim::Request;
-use super::entry::Entry;
+use super::entry::{Entry, log_wait_on_own_lease, while_alive};
+use super::keeper::LeaseOwner;
 use super::session::{Session, SessionRef};
 use super::waiting::{is_outage, next_deletion, next_put, through_outages, until_deleted};
 use crate::client::Client;
@@ -113,6 +114,12 @@ impl<'a> DoubleBarrier<'a> {
         }
 
         let client = self.session.client();
+        if self.session.has_older_lease && self.session.keepers().lease_owner() == LeaseOwner::Session {
+            let until_gone =
+                through_outages(client, self.session.guard().liveness(), || self.until_left_keys_are_gone());
+            while_alive(&self.session, until_gone).await?;
+        }
+
         let waiters = &self.waiters;
         let entry = Entry::join(self.session.clone(), client, Request::new(waiters)).await?;
         let own = entry.created.revision;
@@ -152,6 +159,20 @@ impl<'a> DoubleBarrier<'a> {
                 let revision = read.header.revision;
                 entry.wait(|| next_put(client.watch(&self.ready), revision), revision).await?;
             }
+        }
+    }
+
+    /// Waits while an earlier process has a participant's key on the session's lease. That key and a new one would
+    /// count as two participants, and open the barrier too early.
+    async fn until_left_keys_are_gone(&self) -> Result<()> {
+        let (client, lease) = (self.session.client(), self.session.lease());
+        let inheritance = self.session.keepers().inheritance();
+        loop {
+            let waiters = client.get(&self.waiters).prefix().await?;
+            let mut on_lease = waiters.kvs.iter().filter(|waiter| waiter.lease == lease.0);
+            let Some(left) = on_lease.find(|waiter| inheritance.is_foreign(client, &waiter.key)) else { return Ok(()) };
+            log_wait_on_own_lease(lease, &left.key);
+            next_deletion(client, &left.key, waiters.revision()).await?;
         }
     }
 }

@@ -4,18 +4,18 @@
 use std::fmt;
 use std::sync::OnceLock;
 
+use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::claim::{Claim, Created, Ending, Request};
-use super::key_names::split_foreign;
 use super::session::{Session, SessionRef};
 use super::waiting::{next_deletion, through_outages, until_deleted};
 use crate::client::Client;
 use crate::error::Result;
 use crate::kv::{Compare, Get, OpResponse, SortBy, TxnResponse};
 use crate::lease::{LeaseEnd, Liveness};
-use crate::response::{KeyValue, LeaseId, ResponseHeader};
+use crate::response::{LeaseId, ResponseHeader};
 
 /// One call's place in the queue of a lock, election or double barrier: a key with the session's lease. Dropping the
 /// entry deletes the key in the background.
@@ -58,31 +58,29 @@ impl<'a> Entry<'a> {
 
     /// Returns the header of the read that has found no older competing key.
     async fn until_first(&self, competitors: &str) -> Result<ResponseHeader> {
-        // With `keys_only`, etcd 3.7 would leave out the lease.
         let older =
             Get::new(competitors).last_by(SortBy::CreateRevision).max_create_revision(self.created.revision - 1);
         loop {
-            let read = self.read(vec![older.clone()]).await?;
+            let read = self.read(vec![older.clone().keys_only()]).await?;
             let mut found = read.responses.into_iter().filter_map(OpResponse::into_get);
             let Some(last) = found.find_map(|mut older| older.kvs.pop()) else { return Ok(read.header) };
 
-            self.log_if_kept_alive_by_session(&last);
+            if self.is_left_on_own_lease(&last.key).await {
+                log_wait_on_own_lease(self.session.lease(), &last.key);
+            }
             let revision = read.header.revision;
             self.wait(|| next_deletion(&self.client, &last.key, revision), revision).await?;
         }
     }
 
-    /// Explains a wait that never ends if the process that created `awaited` has crashed.
-    fn log_if_kept_alive_by_session(&self, awaited: &KeyValue) {
-        let lease = self.session.lease();
-        if awaited.lease == lease.0 && split_foreign(&self.client.kv().entered_key(&awaited.key), lease).is_some() {
-            tracing::info!(
-                %lease,
-                key = ?awaited.key,
-                "a lock or campaign waits for another process's key on the session's own lease. If that process has \
-                 ended, the key stays: call Session::regain before locking, or delete the key"
-            );
-        }
+    /// Whether `key` is another process's, on the session's lease. It takes a call of its own, because etcd 3.7 leaves
+    /// the lease out of a response without values.
+    async fn is_left_on_own_lease(&self, key: &[u8]) -> bool {
+        let session = &self.session;
+        let has_lease = self.client.txn().when(Compare::lease(key).equals(session.lease().0));
+        session.has_older_lease
+            && session.keepers().inheritance().is_foreign(&self.client, key)
+            && has_lease.await.is_ok_and(|compared| compared.succeeded)
     }
 
     /// Marks the entry as the holder. From then on, ending the entry deletes the key even if other calls share it.
@@ -205,9 +203,19 @@ impl HeldKey {
     }
 }
 
+/// Explains a wait that never ends if the process that created `key` has crashed.
+pub(super) fn log_wait_on_own_lease(lease: LeaseId, key: &Bytes) {
+    tracing::info!(
+        %lease,
+        ?key,
+        "a call waits for another process's key on the session's own lease. If that process has ended, the key stays: \
+         call Session::regain first, or delete the key"
+    );
+}
+
 /// Runs `work`, but fails as soon as the session is lost. That holds even if the server still has the lease, since
 /// nothing renews it.
-async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>) -> Result<T> {
+pub(super) async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
         biased;
         end = session.lost() => Err(end.into()),

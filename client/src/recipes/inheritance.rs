@@ -53,6 +53,12 @@ impl Inheritance {
         }
     }
 
+    /// Whether this key of the lease is from another process, and no call will inherit it.
+    pub fn is_foreign(&self, client: &Client, key: &[u8]) -> bool {
+        let Some((prefix, name)) = split_foreign(&client.kv().entered_key(key), self.lease) else { return false };
+        !self.state.lock().unread.get(&prefix).is_some_and(|names| names.contains(&name))
+    }
+
     /// Reads the keys of the request's recipe, if some may be inherited and no call has taken them yet.
     pub async fn read(&self, client: &Client, request: &Request, liveness: &Liveness) -> Result<Vec<KeyValue>> {
         let mut found = Vec::new();

@@ -34,6 +34,8 @@ pub struct Session {
     client: Client,
     guard: LeaseGuard,
     keepers: Keepers,
+    /// Whether the lease existed before the session, so that an earlier process may have left keys on it.
+    pub(super) has_older_lease: bool,
 }
 
 debug_fields!(Session: guard);
@@ -62,7 +64,8 @@ impl Session {
     /// # Errors
     /// The errors of granting a lease.
     pub async fn new(client: &Client, ttl_seconds: i64) -> Result<Self> {
-        Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session).await
+        let session = Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session).await?;
+        Ok(Self { has_older_lease: false, ..session })
     }
 
     /// Continues with an existing lease, for example after a restart. Like any session, this session revokes the lease
@@ -71,8 +74,8 @@ impl Session {
     /// # Keys of other processes
     /// A key on the lease may belong to a process that still runs, so a call waits for it like for any competitor. The
     /// session keeps that key alive. So without [`Self::regain`], **a call behind the key of a crashed process waits
-    /// until somebody deletes the key**, and so do all later competitors. A double barrier counts such a key as another
-    /// participant.
+    /// until somebody deletes the key**, and so do all later competitors. A double barrier waits for such a key too,
+    /// so processes that share a lease and a barrier must use [`Self::on_lease`].
     ///
     /// One key is different: the one that is named after the lease, as in Go's `concurrency` and in the Lock and
     /// Election services. As in Go, a [`Mutex`](super::mutex::Mutex) or an
@@ -161,7 +164,7 @@ impl Session {
             LeaseOwner::Caller => hold.await?,
         };
         let keepers = Keepers::new(&guard, lease_owner);
-        Ok(Self { client: client.clone(), guard, keepers })
+        Ok(Self { client: client.clone(), guard, keepers, has_older_lease: true })
     }
 
     pub(super) fn keepers(&self) -> &Keepers {

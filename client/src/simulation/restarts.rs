@@ -223,11 +223,28 @@ fn a_lock_is_regained_after_calls_that_gave_up() {
 }
 
 #[test]
-fn without_regain_a_double_barrier_counts_the_key_of_another_process() {
+fn without_regain_a_restarted_program_does_not_count_twice_in_a_double_barrier() {
     for_each_seed(async || {
         let crash = Crash::new();
         crash.leave("name/waiters/");
-        let session = crash.restart_in_any_way().await;
+        let session = crash.restart().await;
+        let barrier = DoubleBarrier::new(&session, "name", 2);
+        let mut first = pin!(barrier.enter());
+        assert_waits(&mut first).await;
+        assert_eq!(crash.keys(), 1);
+
+        session.client().delete("name/waiters/").prefix().await.unwrap();
+        assert_waits(&mut first).await;
+        let _inside = soon(async { tokio::try_join!(biased; first, barrier.enter()) }).await;
+    });
+}
+
+#[test]
+fn processes_on_the_callers_lease_are_participants_of_their_own() {
+    for_each_seed(async || {
+        let crash = Crash::new();
+        crash.leave("name/waiters/");
+        let session = crash.on_lease().await;
         let _inside = soon(DoubleBarrier::new(&session, "name", 2).enter()).await;
         assert_eq!(crash.keys(), 2);
     });
