@@ -177,6 +177,9 @@ impl Misconfiguration {
                 format!("give --{other} its value, and --{flag} as an argument of its own")
             }
             (Reason::SeparateValue, _) => format!("write --{flag}=true or --{flag}=false"),
+            (Reason::Empty, Source::Variable(name)) if *name != variable_of(flag) => {
+                format!("remove it, or set {} instead", variable_of(flag))
+            }
             (Reason::Empty, _) => "give it a value, or remove it".to_owned(),
             (Reason::LifetimeOfOtherTokens, _) => {
                 "write --auth-token-ttl=SECONDS for simple tokens, and ttl=DURATION in --auth-token for jwt".to_owned()

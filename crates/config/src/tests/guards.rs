@@ -138,6 +138,11 @@ fn a_protection_of_our_own_with_the_prefix_of_etcd_stops_the_start_and_names_its
 }
 
 #[test]
+fn an_empty_variable_with_the_prefix_of_etcd_is_not_to_be_given_a_value() {
+    assert_reported("", &[("ETCD_CERTS_DIR", "")], "", &["remove it, or set KVORUM_CERTS_DIR instead"]);
+}
+
+#[test]
 fn the_certificates_of_a_script_for_etcd_stop_no_start() {
     let folder = Folder::new();
     let starts = || outcome("", &[("ETCD_CERTS_DIR", &folder.path().to_string_lossy())], "").0.is_some();
