@@ -24,10 +24,13 @@
 {{- end }}
 
 {{/* Whether a line break at the end of the secret is part of root's stored password, because the installed pods get the
-     secret in a variable. They keep the variable until the secret is corrected. */}}
+     secret only in a variable. They keep the variable until the secret is corrected. */}}
 {{- define "kvorum.passwordHasLineBreak" -}}
-{{- range (include "kvorum.installedContainer" . | fromJson).env }}
-  {{- if and (eq .name "KVORUMCTL_PASSWORD") (eq (toString ((.valueFrom).secretKeyRef).name) (toString $.Values.auth.rootPasswordSecret)) }}
+{{- $variables := (include "kvorum.installedContainer" . | fromJson).env }}
+{{- $hasFile := false }}
+{{- range $variables }}{{ if eq .name "KVORUMCTL_PASSWORD_FILE" }}{{ $hasFile = true }}{{ end }}{{ end }}
+{{- range $variables }}
+  {{- if and (not $hasFile) (eq .name "KVORUMCTL_PASSWORD") (eq (toString ((.valueFrom).secretKeyRef).name) (toString $.Values.auth.rootPasswordSecret)) }}
     {{- include "kvorum.secretHasLineBreak" $ }}
   {{- end }}
 {{- end }}

@@ -94,19 +94,34 @@ async fn a_release_of_the_previous_chart_keeps_its_objects_members_and_authority
     assert_eq!((objects(&release), credentials(&release)), before);
 }
 
-/// With a tag that names no release, the previous chart gives the pods root's password in a variable.
 #[tokio::test]
-async fn the_pods_read_the_password_from_its_file_unless_it_is_stored_with_a_line_break() {
+async fn the_pods_keep_the_variable_while_the_password_is_stored_with_a_line_break() {
+    let steps = [("secret\n", "KVORUMCTL_PASSWORD"), ("secret", "KVORUMCTL_PASSWORD_FILE")];
+    assert_variables_after_upgrades("secret\n", &steps).await;
+}
+
+/// A member that reads the file leaves the line break out of the password.
+#[tokio::test]
+async fn the_pods_keep_reading_the_password_from_its_file() {
+    let steps = [("secret\n", "KVORUMCTL_PASSWORD_FILE"), ("secret", "KVORUMCTL_PASSWORD_FILE")];
+    assert_variables_after_upgrades("secret", &steps).await;
+}
+
+/// With a tag that names no release, the previous chart gives the pods root's password in a variable, and also in a
+/// file unless it ends in a line break. Each step has a new content of the secret, and the variable that pods then get.
+async fn assert_variables_after_upgrades(installed_password: &str, steps: &[(&str, &str)]) {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
     let Some(chart) = previous_chart(&release) else { return };
+    let patch = |password| format!("patch secret root --patch={}", json!({"stringData": {"password": password}}));
     release.chart = chart;
-    release.kubectl("create secret generic root --from-literal=password=secret");
+    release.kubectl("create secret generic root");
+    release.kubectl(&patch(installed_password));
     release.apply("tls.enabled=false,auth.enabled=true,auth.rootPasswordSecret=root").expect("it is installed");
 
     release.chart = manifests::folder();
-    for (password, variable) in [("secret\n", "KVORUMCTL_PASSWORD"), ("secret", "KVORUMCTL_PASSWORD_FILE")] {
-        release.kubectl(&format!("patch secret root --patch={}", json!({"stringData": {"password": password}})));
+    for (password, variable) in steps {
+        release.kubectl(&patch(password));
         for _ in 0..2 {
             release.apply("members=3").expect("it is upgraded");
             let variables = pod(&release)["containers"][0]["env"].to_string();
