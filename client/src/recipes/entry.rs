@@ -65,7 +65,7 @@ impl<'a> Entry<'a> {
             let mut found = read.responses.into_iter().filter_map(OpResponse::into_get);
             let Some(last) = found.find_map(|mut older| older.kvs.pop()) else { return Ok(read.header) };
 
-            if self.is_left_on_own_lease(&last.key).await {
+            if self.is_left_on_own_lease(&last.key).await? {
                 log_wait_on_own_lease(self.session.lease(), &last.key);
             }
             let revision = read.header.revision;
@@ -75,12 +75,12 @@ impl<'a> Entry<'a> {
 
     /// Whether `key` is another process's, on the session's lease. It takes a call of its own, because etcd 3.7 leaves
     /// the lease out of a response without values.
-    async fn is_left_on_own_lease(&self, key: &[u8]) -> bool {
-        let session = &self.session;
-        let has_lease = self.client.txn().when(Compare::lease(key).equals(session.lease().0));
-        session.has_older_lease
-            && session.keepers().inheritance().is_foreign(&self.client, key)
-            && has_lease.await.is_ok_and(|compared| compared.succeeded)
+    async fn is_left_on_own_lease(&self, key: &[u8]) -> Result<bool> {
+        if !self.session.has_older_lease || !self.session.keepers().inheritance().is_foreign(&self.client, key) {
+            return Ok(false);
+        }
+        let has_lease = self.client.txn().when(Compare::lease(key).equals(self.session.lease().0));
+        Ok(self.persist(|| has_lease.clone().into_future()).await?.succeeded)
     }
 
     /// Marks the entry as the holder. From then on, ending the entry deletes the key even if other calls share it.

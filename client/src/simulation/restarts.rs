@@ -233,7 +233,8 @@ fn without_regain_a_restarted_program_does_not_count_twice_in_a_double_barrier()
         assert_waits(&mut first).await;
         assert_eq!(crash.keys(), 1);
 
-        session.client().delete("name/waiters/").prefix().await.unwrap();
+        let left = session.client().get("name/waiters/").prefix().await.unwrap();
+        crash.cluster.change(|state| state.store.delete(left.kvs[0].key.clone()));
         assert_waits(&mut first).await;
         let _inside = soon(async { tokio::try_join!(biased; first, barrier.enter()) }).await;
     });

@@ -102,6 +102,7 @@ impl Store {
         match compare.target_union {
             Some(TargetUnion::CreateRevision(expected)) => kv.map_or(0, |kv| kv.create_revision) == expected,
             Some(TargetUnion::ModRevision(expected)) => kv.map_or(0, |kv| kv.mod_revision) == expected,
+            Some(TargetUnion::Lease(expected)) => kv.map_or(0, |kv| kv.lease) == expected,
             _ => panic!("{compare:?}"),
         }
     }
