@@ -112,16 +112,24 @@ pub(crate) struct Described {
     pub(crate) jumps: Vec<Jump>,
 }
 
+/// Whether the timeline that ends at `last` is the one that another continues, after a gap from `after` to `began`.
+///
+/// A deposed leader's last segments can arrive after its successor has read the archive's end, and then shorten the
+/// gap. A timeline that has grown beyond the gap is a separate branch.
+fn ends_in_gap(last: &Point, after: &Point, began: &Point) -> bool {
+    let has_grown = last.timeline == after.timeline && after.rank() < last.rank();
+    *after == last.as_stored() || (has_grown && last.rank() < began.rank() && last.term < began.term)
+}
+
 /// Describes all timelines, in the order of their numbers.
 pub(crate) async fn describe_all(objects: &dyn Objects) -> Result<Vec<Described>, StoreError> {
     let mut all: Vec<Described> = Vec::new();
     for listing in Listing::of_all(objects).await? {
         let mut described = describe(objects, listing).await?;
-        // Link this timeline to the timeline at whose end its gap begins. An earlier timeline that grew after this
-        // timeline began does not match, and counts as a separate branch.
+        let began = described.identity.as_ref().map(|identity| identity.began);
         for earlier in &mut all {
             if let Some((gap, last)) = described.timeline.gap.as_mut().zip(earlier.timeline.last)
-                && gap.after == last.as_stored()
+                && began.is_some_and(|began| ends_in_gap(&last, &gap.after, &began))
             {
                 earlier.timeline.is_continued = true;
                 gap.after = last;

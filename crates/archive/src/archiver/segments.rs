@@ -142,6 +142,10 @@ impl<'a> SegmentWriter<'a> {
             }
 
             for applied in slice {
+                // This member is deposed. Its successor may have begun a new timeline, which this one must not pass.
+                if applied.position.term > self.session.term {
+                    return Err(Stop::Outdated);
+                }
                 let Some(changes) = &applied.changes else { break };
                 for operation in changes.operations() {
                     self.add(&operation).await?;

@@ -172,6 +172,53 @@ fn an_outage_that_a_compaction_overtakes_is_named_as_a_gap() {
     assert_eq!(cluster.check(At::Latest, None).map(|point| point.timeline), Ok(2));
 }
 
+/// The deposed leader's last segments arrive after its successor has read the archive's end.
+#[test]
+fn late_segments_before_a_gap_leave_one_latest_point() {
+    let mut cluster = Cluster { tail_bytes: 4_000, ..Cluster::new(4) }.start(1);
+    cluster.work(2);
+    cluster.run(2_000);
+    let early = cluster.objects.contents();
+    cluster.put("late", "value");
+    cluster.run(2_000);
+    let late_revision = cluster.current().revision;
+
+    cluster.nodes[0].connection.is_down.store(true, Relaxed);
+    let mut late = cluster.objects.contents();
+    late.retain(|name, _| !early.contains_key(name));
+    late.keys().for_each(|name| ready(cluster.objects.remove(name)).expect("removed"));
+    cluster.work(5);
+    cluster.compact(cluster.current().revision);
+    cluster.work(5);
+    cluster.restart(0);
+    cluster.elect(0);
+    cluster.check_latest(2);
+
+    for (name, content) in late {
+        ready(cluster.objects.create(&name, content)).expect("created");
+    }
+    assert_eq!(cluster.check(At::Latest, None).map(|point| point.timeline), Ok(2));
+    assert_eq!(cluster.check(At::Revision(late_revision), None).map(|point| point.timeline), Ok(1));
+    let in_gap = cluster.check(At::Revision(late_revision + 1), None);
+    assert!(matches!(in_gap, Err(Error::Gap(gap)) if gap.after.revision == late_revision), "{in_gap:?}");
+}
+
+#[test]
+fn a_deposed_leader_archives_no_entry_of_its_successor() {
+    let mut cluster = Cluster::new(4).start(2);
+    cluster.work(2);
+    cluster.check_latest(1);
+    let archived = cluster.check(At::Latest, None).expect("a point");
+
+    cluster.nodes[1].connection.is_down.store(true, Relaxed);
+    cluster.nodes[0].is_paused = true;
+    cluster.elect(1);
+    cluster.nodes[0].is_paused = false;
+    cluster.put("later", "value");
+    cluster.run(2_000);
+    assert_eq!(cluster.check(At::Latest, None).map(|point| point.revision), Ok(archived.revision));
+}
+
 #[test]
 fn the_state_before_a_deletion_too_large_for_the_tail_is_exact() {
     let mut cluster = Cluster { tail_bytes: 8_000, ..Cluster::new(5) }.start(1);
