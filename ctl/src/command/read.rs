@@ -44,9 +44,9 @@ fn check_unused(program: &'static Program, path: &[&'static Command], parsed: &P
     let is_own_command = is_among(program.own_commands) || is_later;
 
     let command = path.last().expect("the path begins with the root");
-    if let Some(word) =
-        parsed.operands.first().filter(|_| is_own_command && ["", "[options]"].contains(&command.operands))
-    {
+    // An empty argument, as from "$EXTRA" in a script, means nothing.
+    let further = parsed.operands.iter().find(|word| !word.is_empty());
+    if let Some(word) = further.filter(|_| is_own_command && ["", "[options]"].contains(&command.operands)) {
         // After a command such as `why` or `console`, an argument is most likely meant as the cluster's address.
         let has_endpoints = path.len() == 2 && program.root.flags.iter().any(|flag| flag.name == "endpoints");
         let hint = if has_endpoints { ". Name the cluster with --endpoints" } else { "" };

@@ -142,6 +142,7 @@ fn commands_that_etcd_lacks_refuse_a_further_argument() {
     for (line, reason) in [
         ("kvorumctl console 8080", "unexpected argument"),
         ("kvorumctl why m1", "Name the cluster with --endpoints"),
+        ("kvorumctl why '' m1", "unexpected argument \"m1\""),
         ("kvorumctl top --once true", "unexpected argument \"true\""),
         ("kvorumutl export --data-dir a --to b c", "unexpected argument \"c\""),
         ("kvorumctl member replace m1 m2", "takes one member"),
