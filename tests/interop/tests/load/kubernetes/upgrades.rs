@@ -108,16 +108,18 @@ async fn the_pods_keep_reading_the_password_from_its_file() {
 }
 
 /// With a tag that names no release, the previous chart gives the pods root's password in a variable, and also in a
-/// file unless it ends in a line break. Each step has a new content of the secret, and the variable that pods then get.
+/// file. Its upgrade drops the file if the secret ends in a line break. Each step has a new content of the secret, and
+/// the variable that the pods then get.
 async fn assert_variables_after_upgrades(installed_password: &str, steps: &[(&str, &str)]) {
     let _alone = crate::ONE_AT_A_TIME.lock().await;
     let Some(mut release) = Release::prepare().await else { return };
     let Some(chart) = previous_chart(&release) else { return };
     let patch = |password| format!("patch secret root --patch={}", json!({"stringData": {"password": password}}));
     release.chart = chart;
-    release.kubectl("create secret generic root");
-    release.kubectl(&patch(installed_password));
+    release.kubectl("create secret generic root --from-literal=password=secret");
     release.apply("tls.enabled=false,auth.enabled=true,auth.rootPasswordSecret=root").expect("it is installed");
+    release.kubectl(&patch(installed_password));
+    release.apply("members=3").expect("it is upgraded");
 
     release.chart = manifests::folder();
     for (password, variable) in steps {
