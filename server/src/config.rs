@@ -31,7 +31,8 @@ macro_rules! settings {
         #[allow(missing_docs, reason = "the help of the flags explains them")]
         pub struct Config {
             $($(pub $field: $type,)*)*
-            /// The settings that have no field. Public for `Config { name, ..other }`.
+            /// Keeps the values of the flags that have no field in `Config`. It is public only so that programs can
+            /// write `Config { name, ..other }`.
             #[doc(hidden)]
             pub rest: Box<Grouped>,
         }

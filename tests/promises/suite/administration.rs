@@ -56,7 +56,7 @@ async fn change_members(client: &Client) -> Outcome {
     Ok(())
 }
 
-// The rest is only compiled. Tasks are spawned, so all futures must be `Send`.
+// The code below is compiled but never run. Programs spawn these futures, so each must be `Send`.
 const _: fn(&Client) = |client| {
     fn is_send(_: impl Send) {}
     is_send((operations(client), diagnostics(client)));

@@ -52,7 +52,7 @@ async fn discover(client: &Client) -> Outcome {
     Ok(())
 }
 
-// The rest is only compiled.
+// The code below is compiled but never run.
 const _: fn(Cache, View, Update, Change, Endpoint) = |cache, view, update, change, endpoint| {
     let freshness: Freshness = cache.freshness();
     typed! {

@@ -132,7 +132,7 @@ impl Transport for Counted {
     }
 }
 
-// The rest is only compiled. Tasks are spawned, so all futures must be `Send`.
+// The code below is compiled but never run. Programs spawn these futures, so each must be `Send`.
 const _: fn(&Client, Arc<ClientConfig>) = |client, tls| {
     fn is_send(_: impl Send) {}
     is_send((addresses(client, &["a"]), connections(client, tls)));

@@ -61,7 +61,7 @@ async fn use_helpers(kv: &Kv) -> Outcome {
     Ok(())
 }
 
-// The rest is only compiled. Tasks are spawned, so all futures must be `Send`.
+// The code below is compiled but never run. Programs spawn these futures, so each must be `Send`.
 const _: fn(&Client) = |client| {
     fn is_send(_: impl Send) {}
     is_send((keys(client), helpers(client), leases(client), watches(client)));

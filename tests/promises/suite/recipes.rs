@@ -151,7 +151,7 @@ async fn coordinate(client: &Client) -> Outcome {
     Ok(recovering.close().await?)
 }
 
-// The rest is only compiled. Tasks are spawned, so all futures must be `Send`.
+// The code below is compiled but never run. Programs spawn these futures, so each must be `Send`.
 const _: fn(&Client, &RecoveringSession) = |client, recovering| {
     fn is_send(_: impl Send) {}
     is_send((recipes(client), losses(recovering)));

@@ -84,7 +84,7 @@ fn parse_settings() -> Outcome {
     Ok(())
 }
 
-// The rest is only compiled.
+// The code below is compiled but never run.
 const _: fn(Box<Config>, Url, Command, Failure) -> Outcome = |config, url, command, failure| {
     let (tls, gates, now): (&TlsOptions, FeatureGates, log::Clock) =
         (&config.client_tls, config.feature_gates, SystemTime::now);

@@ -45,7 +45,7 @@ impl Quota<'_> {
         file_bytes_max.map_or(u64::MAX, |bytes| bytes.saturating_sub(self.backend.file_bytes()))
     }
 
-    /// The quota as Status and the metrics show it.
+    /// The database's quota in bytes, as the `Status` call and the metrics report it.
     pub fn reported(&self) -> i64 {
         self.memory_bytes().map_or_else(|| self.config.reported_quota(), u64::cast_signed)
     }

@@ -161,7 +161,7 @@ pub fn own_alarm(member_id: MemberId) -> AlarmMember {
     AlarmMember { member_id: member_id.0, alarm: AlarmType::Nospace as i32 }
 }
 
-/// The use of the quota, or of the index's memory, below which the alarm ends.
+/// The NOSPACE alarm ends below this size. `limit_bytes` is the database's quota, or the memory limit of the index.
 pub fn disarming_limit(limit_bytes: u64) -> u64 {
     (u128::from(limit_bytes) * u128::from(DISARM_BELOW_PERCENT) / 100) as u64
 }
