@@ -6,7 +6,7 @@ use std::path::Path;
 use futures_util::future::{join, join_all, join4};
 use kvorum_api::GrpcMethod;
 use kvorum_api::descriptors::Described;
-use kvorum_api::kvorumpb::{ExamineRequest, MemberReport, ReportResponse};
+use kvorum_api::kvorumpb::{ExamineRequest, ExamineResponse, MemberReport, ReportResponse};
 use kvorum_base::golang::{io_error_text, printable};
 use kvorum_base::urls::without_credentials;
 use kvorum_client::response::{Member, StatusResponse};
@@ -58,7 +58,7 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let mut bundle = json!({
         "created": jiff::Timestamp::now().to_string(),
         "kvorumctl": kvorum_base::KVORUM_VERSION,
-        "diagnosis": or_reason(diagnosis.map(|found| json_of(&found)).map_err(|failure| failure.message)),
+        "diagnosis": or_reason(diagnosis.map(|found| diagnosis_json(found, &parts)).map_err(|failure| failure.message)),
         "members": parts.iter().map(Part::json).collect::<Value>(),
     });
     hide_credentials(&mut bundle);
@@ -210,6 +210,22 @@ fn without_secrets(mut arguments: Vec<String>) -> Vec<String> {
     arguments
 }
 
+/// A member that reports no settings may ignore `hides_keys`, so only the causes of its findings are kept. The tool's
+/// own findings have no header.
+fn diagnosis_json(mut diagnosis: ExamineResponse, parts: &[Part]) -> Value {
+    let hides_keys = |id| {
+        parts.iter().any(|part| part.id() == Some(id) && part.report().is_some_and(|own| !own.settings.is_empty()))
+    };
+    if diagnosis.header.is_some_and(|header| !hides_keys(header.member_id)) {
+        for finding in &mut diagnosis.findings {
+            finding.summary.clear();
+            finding.advice.clear();
+        }
+        diagnosis.slow_requests.clear();
+    }
+    json_of(&diagnosis)
+}
+
 fn json_of(message: &(impl Message + Described)) -> Value {
     serde_json::from_str(&kvorum_gateway::json_of(message)).expect("the gateway writes JSON")
 }
@@ -268,5 +284,18 @@ mod tests {
         let mut bundle = json!(["urls=[\"http://a:1?token=x\",\"http://b:2\"]", "Is it http://c:3/?x=y&z, or? No."]);
         hide_credentials(&mut bundle);
         assert_eq!(bundle, json!(["urls=[\"http://a:1?***\",\"http://b:2\"]", "Is it http://c:3/?***, or? No."]));
+    }
+
+    #[test]
+    fn sentences_of_a_member_that_may_name_keys_are_left_out() {
+        let finding = kvorum_api::kvorumpb::Finding {
+            cause: "huge-delete".to_owned(),
+            summary: "planted".to_owned(),
+            ..Default::default()
+        };
+        let diagnosis =
+            ExamineResponse { header: Some(Default::default()), findings: vec![finding], ..Default::default() };
+        let shown = diagnosis_json(diagnosis, &[]).to_string();
+        assert!(shown.contains("huge-delete") && !shown.contains("planted"), "{shown}");
     }
 }
