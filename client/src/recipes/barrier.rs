@@ -20,7 +20,7 @@
 use std::sync::Arc;
 
 use super::claim::Request;
-use super::entry::{Entry, log_wait_on_own_lease, while_alive};
+use super::entry::{Entry, log_wait_on_own_lease, persist};
 use super::keeper::LeaseOwner;
 use super::session::{Session, SessionRef};
 use super::waiting::{is_outage, next_deletion, next_put, through_outages, until_deleted};
@@ -115,9 +115,7 @@ impl<'a> DoubleBarrier<'a> {
 
         let client = self.session.client();
         if self.session.has_older_lease && self.session.keepers().lease_owner() == LeaseOwner::Session {
-            let until_gone =
-                through_outages(client, self.session.guard().liveness(), || self.until_left_keys_are_gone());
-            while_alive(&self.session, until_gone).await?;
+            persist(&self.session, client, || self.until_left_keys_are_gone()).await?;
         }
 
         let waiters = &self.waiters;

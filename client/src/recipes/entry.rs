@@ -107,9 +107,9 @@ impl<'a> Entry<'a> {
         self.persist(either).await
     }
 
-    /// Repeats `step` until no outage makes it fail, and fails as soon as the session is lost.
+    /// [`persist`] with the entry's session and client.
     pub async fn persist<T, F: Future<Output = Result<T>>>(&self, step: impl Fn() -> F) -> Result<T> {
-        while_alive(&self.session, through_outages(&self.client, self.session.guard().liveness(), step)).await
+        persist(&self.session, &self.client, step).await
     }
 
     pub fn exists(&self) -> Compare {
@@ -213,9 +213,17 @@ pub(super) fn log_wait_on_own_lease(lease: LeaseId, key: &Bytes) {
     );
 }
 
+/// Repeats `step` until no outage makes it fail, and fails as soon as the session is lost.
+pub(super) async fn persist<T, F>(session: &Session, client: &Client, step: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    while_alive(session, through_outages(client, session.guard().liveness(), step)).await
+}
+
 /// Runs `work`, but fails as soon as the session is lost. That holds even if the server still has the lease, since
 /// nothing renews it.
-pub(super) async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>) -> Result<T> {
+async fn while_alive<T>(session: &Session, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
         biased;
         end = session.lost() => Err(end.into()),
