@@ -3,8 +3,8 @@
 //! identifiers ([`ids`]), URLs ([`urls`]),
 //! flags of command lines ([`flags`]), quoting for a [`shell`], manual pages ([`manual`]), sizes and times for people
 //! ([`units`]), metrics ([`instruments`]), thread priorities ([`scheduling`]), rate limits for repeated log lines
-//! ([`repeats`]), the text of [`secret_files`], a [`fair_queue`], the [`quotation`] of errors,
-//! and a seeded random number generator ([`random`]).
+//! ([`repeats`]), the text of [`secret_files`], a [`fair_queue`], a tree of [`intervals`],
+//! the [`quotation`] of errors, and a seeded random number generator ([`random`]).
 //!
 //! Nothing here opens a file or a socket, or depends on how a member works.
 
@@ -15,6 +15,7 @@ pub mod flags;
 pub mod golang;
 pub mod ids;
 pub mod instruments;
+pub mod intervals;
 pub mod manual;
 pub mod quotation;
 pub mod random;

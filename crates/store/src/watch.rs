@@ -6,7 +6,6 @@
 //! no events. Callers identify their watchers by [`Watch::watcher`].
 
 mod interest;
-mod interval;
 #[cfg(test)]
 mod tests;
 
@@ -14,9 +13,10 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use kvorum_base::intervals::{Intervals, NodeIndex};
+
 use crate::event::{Event, EventBatch, EventKind, OmittedDeletions};
 pub use interest::Interest;
-use interval::{Intervals, NodeIndex};
 
 /// The end of a watched range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,7 +160,7 @@ pub struct Registry {
     // For each watched single key, the first slot in the circular list of its watchers. Never iterate: the order of a
     // `HashMap` must not affect results.
     keys: HashMap<Arc<[u8]>, u32>,
-    ranges: Intervals,
+    ranges: Intervals<Arc<[u8]>, u32>,
     previous_watchers: usize,
     interest: Interest,
 }
@@ -199,11 +199,11 @@ impl Registry {
             WatchEnd::Single => (None, self.keys.get(&watch.key[..]).copied()),
             WatchEnd::Before(end) => {
                 let (node, head) = self.ranges.find_or_insert(&watch.key, Some(end), index);
-                (Some(node), head)
+                (Some(node), head.copied())
             }
             WatchEnd::Unbounded => {
                 let (node, head) = self.ranges.find_or_insert(&watch.key, None, index);
-                (Some(node), head)
+                (Some(node), head.copied())
             }
         };
 
@@ -243,7 +243,7 @@ impl Registry {
         self.slot_mut(removed.previous).next = removed.next;
         self.slot_mut(removed.next).previous = removed.previous;
         let head = match removed.range {
-            Some(node) => self.ranges.head_mut(node),
+            Some(node) => self.ranges.value_mut(node),
             None => self.keys.get_mut(&removed.watch.key[..]).expect("a watched key has a ring"),
         };
         if *head == index {
@@ -301,7 +301,7 @@ impl Registry {
             if let Some(&head) = self.keys.get(key) {
                 self.match_ring(head, batch, event, (batch_number, position), &mut deliveries.entries);
             }
-            self.ranges.stab(key, |head| {
+            self.ranges.stab(key, |&head| {
                 self.match_ring(head, batch, event, (batch_number, position), &mut deliveries.entries);
             });
         }

@@ -9,7 +9,7 @@ use std::collections::BinaryHeap;
 
 use kvorum_api::authpb::Permission;
 use kvorum_api::authpb::permission::Type;
-use kvorum_api::ranges::compare_ends;
+use kvorum_base::intervals::compare_ends;
 
 /// The end of an interval, exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

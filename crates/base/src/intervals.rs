@@ -1,28 +1,36 @@
-//! An interval tree, which finds all watched ranges that contain a key.
+//! An interval tree, which finds all ranges of keys that contain a key, or overlap another range.
 //!
 //! The tree is a treap ordered by (start, end), in which every node knows the greatest end in its subtree. Equal ranges
-//! share a node. For each range the tree stores one number, its *head*: the first slot of the caller's ring of
-//! watchers.
+//! share a node, and its value.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
+use std::ops::Deref;
 
-use kvorum_api::ranges::compare_ends;
-use kvorum_base::random::Random;
+use crate::random::Random;
 
 const NIL: u32 = u32::MAX;
 
 /// The index of a node in the tree; valid until the node is removed.
-pub(super) type NodeIndex = u32;
+pub type NodeIndex = u32;
 
-type End = Option<Arc<[u8]>>;
+/// Compares the ends of two ranges; `None` (no end) is the greatest.
+#[must_use]
+#[inline]
+pub fn compare_ends(left: Option<&[u8]>, right: Option<&[u8]>) -> Ordering {
+    match (left, right) {
+        (None, None) => Ordering::Equal,
+        (None, Some(_)) => Ordering::Greater,
+        (Some(_), None) => Ordering::Less,
+        (Some(left), Some(right)) => left.cmp(right),
+    }
+}
 
 #[derive(Debug)]
-struct Node {
-    start: Arc<[u8]>,
+struct Node<K, V> {
+    start: K,
     /// `None` if the range has no end.
-    end: End,
-    head: u32,
+    end: Option<K>,
+    value: V,
     priority: u32,
     left: u32,
     right: u32,
@@ -30,84 +38,90 @@ struct Node {
     greatest: u32,
 }
 
+/// Ranges whose bounds are of the type `K`, which should be cheap to clone, each with a value.
 #[derive(Debug)]
-pub(super) struct Intervals {
-    nodes: Vec<Node>,
+pub struct Intervals<K, V> {
+    nodes: Vec<Node<K, V>>,
     free: Vec<u32>,
     root: u32,
     /// The source of the treap's priorities. A fixed seed is enough, because priorities only balance the tree.
     priorities: Random,
 }
 
-impl Default for Intervals {
+impl<K, V> Default for Intervals<K, V> {
     fn default() -> Self {
         Self { nodes: Vec::new(), free: Vec::new(), root: NIL, priorities: Random::new(0) }
     }
 }
 
-impl Intervals {
-    /// Finds the node of a range, or inserts a node that stores `head`, the caller's slot of the range's first watcher.
-    /// Returns the node and, if the range already existed, the head that the node stores.
-    pub(super) fn find_or_insert(
-        &mut self,
-        start: &Arc<[u8]>,
-        end: Option<&Arc<[u8]>>,
-        head: u32,
-    ) -> (NodeIndex, Option<u32>) {
+impl<K: Deref<Target = [u8]> + Clone + Default, V: Default> Intervals<K, V> {
+    /// Finds the node of a range, or inserts a node that stores `value`. Returns the node and, if the range already
+    /// existed, the value that the node stores.
+    pub fn find_or_insert(&mut self, start: &K, end: Option<&K>, value: V) -> (NodeIndex, Option<&V>) {
         let mut index = self.root;
         while index != NIL {
-            let node = &self.nodes[index as usize];
             match self.compare(start, end.map(|end| &end[..]), index) {
-                Ordering::Equal => return (index, Some(node.head)),
-                Ordering::Less => index = node.left,
-                Ordering::Greater => index = node.right,
+                Ordering::Equal => return (index, Some(&self.nodes[index as usize].value)),
+                Ordering::Less => index = self.nodes[index as usize].left,
+                Ordering::Greater => index = self.nodes[index as usize].right,
             }
         }
 
-        let new = self.allocate(Arc::clone(start), end.cloned(), head);
+        let new = self.allocate(start.clone(), end.cloned(), value);
         self.root = self.insert_below(self.root, new);
         (new, None)
     }
 
-    pub(super) fn head_mut(&mut self, node: NodeIndex) -> &mut u32 {
-        &mut self.nodes[node as usize].head
+    pub fn value_mut(&mut self, node: NodeIndex) -> &mut V {
+        &mut self.nodes[node as usize].value
     }
 
-    pub(super) fn remove(&mut self, node: NodeIndex) {
+    pub fn remove(&mut self, node: NodeIndex) {
         self.root = self.remove_below(self.root, node);
         let removed = &mut self.nodes[node as usize];
-        removed.start = Arc::from([]);
-        removed.end = None;
+        (removed.start, removed.end, removed.value) = Default::default();
         self.free.push(node);
     }
 
-    /// Calls `found` for every range that contains the key, with the range's head: the caller's slot of its first
-    /// watcher.
-    pub(super) fn stab(&self, key: &[u8], mut found: impl FnMut(u32)) {
-        self.stab_below(self.root, key, &mut found);
+    /// Calls `found` with the value of every range that contains the key.
+    pub fn stab(&self, key: &[u8], found: impl FnMut(&V)) {
+        self.overlapping(key, |start| start <= key, found);
     }
 
-    fn stab_below(&self, index: u32, key: &[u8], found: &mut impl FnMut(u32)) {
+    /// Calls `found` with the value of every range that overlaps the keys from `first` on. `reaches` says whether those
+    /// keys reach up to the given key.
+    pub fn overlapping(&self, first: &[u8], reaches: impl Fn(&[u8]) -> bool, mut found: impl FnMut(&V)) {
+        self.overlapping_below(self.root, first, &reaches, &mut found);
+    }
+
+    fn overlapping_below(
+        &self,
+        index: u32,
+        first: &[u8],
+        reaches: &impl Fn(&[u8]) -> bool,
+        found: &mut impl FnMut(&V),
+    ) {
         if index == NIL {
             return;
         }
         let node = &self.nodes[index as usize];
-        let ends_after_key = |end: &End| end.as_ref().is_none_or(|end| key < &end[..]);
-        if !ends_after_key(&self.nodes[node.greatest as usize].end) {
+        let ends_after_first = |end: &Option<K>| end.as_deref().is_none_or(|end| first < end);
+        if !ends_after_first(&self.nodes[node.greatest as usize].end) {
             return;
         }
-        self.stab_below(node.left, key, found);
-        if node.start[..] <= *key {
-            if ends_after_key(&node.end) {
-                found(node.head);
+
+        self.overlapping_below(node.left, first, reaches, found);
+        if reaches(&node.start) {
+            if ends_after_first(&node.end) {
+                found(&node.value);
             }
-            self.stab_below(node.right, key, found);
+            self.overlapping_below(node.right, first, reaches, found);
         }
     }
 
-    fn allocate(&mut self, start: Arc<[u8]>, end: End, head: u32) -> u32 {
+    fn allocate(&mut self, start: K, end: Option<K>, value: V) -> u32 {
         let priority = self.priorities.number() as u32;
-        let node = Node { start, end, head, priority, left: NIL, right: NIL, greatest: NIL };
+        let node = Node { start, end, value, priority, left: NIL, right: NIL, greatest: NIL };
         let index = match self.free.pop() {
             Some(index) => {
                 self.nodes[index as usize] = node;
@@ -115,7 +129,7 @@ impl Intervals {
             }
             None => {
                 self.nodes.push(node);
-                u32::try_from(self.nodes.len() - 1).expect("a thread has fewer than 2^32 ranges")
+                u32::try_from(self.nodes.len() - 1).expect("a tree has fewer than 2^32 ranges")
             }
         };
         self.nodes[index as usize].greatest = index;
