@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::RangeRequest;
+use kvorum_base::intervals::{Intervals, NodeIndex};
 use prost::Message;
 
 use crate::limits::{
@@ -40,17 +41,17 @@ impl Keys {
         self.end.is_empty()
     }
 
-    /// Whether these keys begin before `key` ends.
-    fn begins_before_end_of(&self, other: &Self) -> bool {
-        match &other.end[..] {
-            [] => self.key <= other.key,
+    /// Whether `key` comes before the end of these keys.
+    fn reaches(&self, key: &[u8]) -> bool {
+        match &self.end[..] {
+            [] => key <= &self.key[..],
             [0] => true,
-            end => self.key < end,
+            end => key < end,
         }
     }
 
     pub fn overlaps(&self, other: &Self) -> bool {
-        self.begins_before_end_of(other) && other.begins_before_end_of(self)
+        self.reaches(&other.key) && other.reaches(&self.key)
     }
 }
 
@@ -99,6 +100,8 @@ pub struct Asked {
 struct Entry {
     cached: Arc<Cached>,
     keys: Keys,
+    /// Its place in `ranges`, if it has one.
+    range: Option<NodeIndex>,
     /// When it was last used: its place in `by_use`.
     used: u64,
 }
@@ -110,7 +113,7 @@ pub struct Cache {
     by_use: BTreeMap<u64, Arc<CacheKey>>,
     /// Replies about current values, by their key: those of single keys, and those of ranges.
     singles: BTreeMap<Bytes, Vec<Arc<CacheKey>>>,
-    ranges: HashMap<Arc<CacheKey>, Keys>,
+    ranges: Intervals<Bytes, Vec<Arc<CacheKey>>>,
     bytes: usize,
     /// Counts uses and writes.
     now: u64,
@@ -170,14 +173,18 @@ impl Cache {
             admitted: [time.into(), time.into()],
         });
         let cache_key = Arc::new(cache_key);
+        let mut range = None;
         if is_current && keys.is_single() {
             self.singles.entry(keys.key.clone()).or_default().push(Arc::clone(&cache_key));
         } else if is_current {
-            self.ranges.insert(Arc::clone(&cache_key), keys.clone());
+            let end = Some(&keys.end).filter(|end| end[..] != [0]);
+            let (node, _) = self.ranges.find_or_insert(&keys.key, end, Vec::new());
+            self.ranges.value_mut(node).push(Arc::clone(&cache_key));
+            range = Some(node);
         }
         self.now += 1;
         self.by_use.insert(self.now, Arc::clone(&cache_key));
-        self.entries.insert(cache_key, Entry { cached, keys, used: self.now });
+        self.entries.insert(cache_key, Entry { cached, keys, range, used: self.now });
         self.bytes += size;
         while self.entries.len() > CACHE_ENTRIES_MAX || self.bytes > CACHE_BYTES_MAX {
             let Some((_, oldest)) = self.by_use.first_key_value() else { return };
@@ -201,12 +208,10 @@ impl Cache {
             self.singles.get(&keys.key).cloned().unwrap_or_default()
         } else {
             let after = self.singles.range(keys.key.clone()..);
-            let inside = after.take_while(|(key, _)| keys.end[..] == [0] || **key < keys.end);
+            let inside = after.take_while(|(key, _)| keys.reaches(key));
             inside.flat_map(|(_, cache_keys)| cache_keys).cloned().collect()
         };
-        found.extend(
-            self.ranges.iter().filter(|(_, range)| range.overlaps(keys)).map(|(cache_key, _)| cache_key.clone()),
-        );
+        self.ranges.overlapping(&keys.key, |start| keys.reaches(start), |range| found.extend_from_slice(range));
         found.iter().for_each(|cache_key| self.remove(cache_key));
     }
 
@@ -226,7 +231,13 @@ impl Cache {
         let Some((cache_key, entry)) = self.entries.remove_entry(cache_key) else { return };
         self.bytes -= cache_key.size() + entry.cached.reply.len();
         self.by_use.remove(&entry.used);
-        self.ranges.remove(&cache_key);
+        if let Some(node) = entry.range {
+            let cache_keys = self.ranges.value_mut(node);
+            cache_keys.retain(|other| *other != cache_key);
+            if cache_keys.is_empty() {
+                self.ranges.remove(node);
+            }
+        }
         if let Some(cache_keys) = self.singles.get_mut(&entry.keys.key) {
             cache_keys.retain(|other| *other != cache_key);
             if cache_keys.is_empty() {
@@ -273,6 +284,31 @@ mod tests {
             let found = requests.each_ref().map(|request| is_cached(&mut cache, request));
             assert_eq!(found, cached, "{write:?}");
             assert_eq!(cache.count(), cached.iter().filter(|cached| **cached).count());
+        }
+    }
+
+    #[test]
+    fn a_write_removes_exactly_the_replies_that_overlap_it_among_many() {
+        let random = &mut kvorum_base::random::Random::new(1);
+        let mut draw = || {
+            let key = vec![random.between(1, 40) as u8];
+            let ends = [vec![], vec![0], vec![random.between(1, 40) as u8], vec![key[0] + 1]];
+            (Keys::new(&key, &ends[random.below(4) as usize]), random.below(3) as i64)
+        };
+
+        let (mut cache, mut cached) = (Cache::default(), Vec::new());
+        for _ in 0..300 {
+            for (keys, limit) in [draw(), draw(), draw()] {
+                let read = RangeRequest { key: keys.key, range_end: keys.end, limit, ..RangeRequest::default() };
+                add(&mut cache, &read);
+                cached.retain(|other| *other != read);
+                cached.push(read);
+            }
+            let (write, _) = draw();
+            cache.invalidate(&write);
+            cached.retain(|read| !write.overlaps(&Keys::new(&read.key, &read.range_end)));
+            assert_eq!(cache.count(), cached.len());
+            assert!(cached.iter().all(|read| is_cached(&mut cache, read)));
         }
     }
 
