@@ -10,7 +10,7 @@ pub use numbers::{
     NumberError, NumberErrorReason, duration_text, out_of_range, parse_bool, parse_duration, parse_duration_with_days,
     parse_int, parse_uint,
 };
-pub use quoting::{UnquoteError, printable, quote, unquote_first};
+pub use quoting::{UnquoteError, append_hex_escaped, append_quoted, printable, quote, unquote_first};
 
 /// Formats an I/O error as Go does: in lower case, without the error number that Rust appends.
 #[must_use]

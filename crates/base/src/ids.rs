@@ -47,7 +47,13 @@ fn first_eight_bytes(hasher: Sha1) -> u64 {
 
 /// Two hexadecimal digits for each byte.
 pub fn bytes_to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    let digits: Vec<u8> = bytes.iter().flat_map(|byte| hex_digits(*byte)).collect();
+    String::from_utf8(digits).expect("digits are ASCII")
+}
+
+#[inline]
+pub(crate) fn hex_digits(byte: u8) -> [u8; 2] {
+    [byte >> 4, byte & 0xf].map(|digit| b"0123456789abcdef"[usize::from(digit)])
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Output formats. Each type of response implements [`Answer`], which has a method for each format. [`Printer`] calls
 //! the method for the format that `--write-out` selects.
 
+use std::io::Write as _;
 use std::path::Path;
 
 use kvorum_client::response::ResponseHeader;
@@ -144,12 +145,14 @@ impl Text {
 
     /// `"Name" : value`.
     pub fn field(&mut self, name: &str, value: impl std::fmt::Display) {
-        self.line(format!("\"{name}\" : {value}"));
+        writeln!(self.0, "\"{name}\" : {value}").expect("a vector takes every byte");
     }
 
     /// `"Name" : "quoted value"`.
     pub fn quoted_field(&mut self, name: &str, value: &[u8]) {
-        self.field(name, golang::quote(value));
+        write!(self.0, "\"{name}\" : ").expect("a vector takes every byte");
+        golang::append_quoted(&mut self.0, value);
+        self.0.push(b'\n');
     }
 
     /// An id of a member or a cluster.
@@ -193,7 +196,10 @@ impl Text {
     /// A key and its value, each on a line, in the simple format.
     pub fn key_value_lines(&mut self, kv: &KeyValue, style: Style) {
         let mut show = |bytes: &[u8]| match style.is_hex {
-            true => self.line(bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect::<String>()),
+            true => {
+                golang::append_hex_escaped(&mut self.0, bytes);
+                self.0.push(b'\n');
+            }
             false => self.line(bytes),
         };
         if !style.value_only {

@@ -1,60 +1,89 @@
 //! Writes and reads quoted text like Go's `%q`.
 
-use std::fmt::Write as _;
+use std::io::Write as _;
+use std::sync::OnceLock;
 
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
+use crate::ids::hex_digits;
 
 /// Quotes text like Go's `strconv.Quote`: invalid UTF-8 becomes `\xNN`, and unprintable characters are escaped.
 #[must_use]
 pub fn quote(bytes: impl AsRef<[u8]>) -> String {
-    let mut text = String::from("\"");
-    for chunk in bytes.as_ref().utf8_chunks() {
-        chunk.valid().chars().for_each(|character| add(&mut text, character));
-        for byte in chunk.invalid() {
-            let _ = write!(text, "\\x{byte:02x}");
-        }
+    let mut text = Vec::new();
+    append_quoted(&mut text, bytes.as_ref());
+    String::from_utf8(text).expect("invalid bytes are escaped")
+}
+
+/// Appends what [`quote`] returns.
+pub fn append_quoted(text: &mut Vec<u8>, bytes: &[u8]) {
+    text.push(b'"');
+    for chunk in bytes.utf8_chunks() {
+        append_escaping(text, chunk.valid(), |character| matches!(character, '"' | '\\') || !is_printable(character));
+        append_hex_escaped(text, chunk.invalid());
     }
-    text.push('"');
-    text
+    text.push(b'"');
+}
+
+/// Appends `\xNN` for each byte.
+pub fn append_hex_escaped(text: &mut Vec<u8>, bytes: &[u8]) {
+    text.extend(bytes.iter().map(|byte| hex_digits(*byte)).flat_map(|[high, low]| [b'\\', b'x', high, low]));
 }
 
 /// Escapes unprintable characters like [`quote`], and keeps all others: text from elsewhere, which must not control a
 /// terminal.
 #[must_use]
 pub fn printable(text: &str) -> String {
-    let mut printable = String::with_capacity(text.len());
-    for character in text.chars() {
-        if is_printable(character) { printable.push(character) } else { add(&mut printable, character) }
-    }
-    printable
+    let mut printable = Vec::with_capacity(text.len());
+    append_escaping(&mut printable, text, |character| !is_printable(character));
+    String::from_utf8(printable).expect("whole characters are replaced")
 }
 
-fn add(text: &mut String, character: char) {
-    match character {
-        '"' | '\\' => text.extend(['\\', character]),
-        '\x07' => text.push_str("\\a"),
-        '\x08' => text.push_str("\\b"),
-        '\x0c' => text.push_str("\\f"),
-        '\n' => text.push_str("\\n"),
-        '\r' => text.push_str("\\r"),
-        '\t' => text.push_str("\\t"),
-        '\x0b' => text.push_str("\\v"),
-        _ if is_printable(character) => text.push(character),
-        _ => {
-            let code = u32::from(character);
-            let _ = match code {
-                0..0x20 | 0x7f => write!(text, "\\x{code:02x}"),
-                ..0x1_0000 => write!(text, "\\u{code:04x}"),
-                _ => write!(text, "\\U{code:08x}"),
-            };
-        }
+fn append_escaping(text: &mut Vec<u8>, source: &str, needs_escape: impl Fn(char) -> bool) {
+    let mut copied = 0;
+    for (position, character) in source.char_indices().filter(|(_, character)| needs_escape(*character)) {
+        text.extend_from_slice(&source.as_bytes()[copied..position]);
+        append_escape(text, character);
+        copied = position + character.len_utf8();
     }
+    text.extend_from_slice(&source.as_bytes()[copied..]);
+}
+
+fn append_escape(text: &mut Vec<u8>, character: char) {
+    let letter = match character {
+        '"' | '\\' => character as u8,
+        '\x07' => b'a',
+        '\x08' => b'b',
+        '\x0c' => b'f',
+        '\n' => b'n',
+        '\r' => b'r',
+        '\t' => b't',
+        '\x0b' => b'v',
+        ..='\x7f' => return append_hex_escaped(text, &[character as u8]),
+        ..='\u{ffff}' => return write!(text, "\\u{:04x}", u32::from(character)).expect("a vector takes every byte"),
+        _ => return write!(text, "\\U{:08x}", u32::from(character)).expect("a vector takes every byte"),
+    };
+    text.extend([b'\\', letter]);
 }
 
 /// Go's `IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
+#[inline]
 fn is_printable(character: char) -> bool {
-    character == ' '
-        || !matches!(character.general_category_group(), GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
+    /// One bit for each character of Unicode's first two planes, which hold the scripts in use and the emoji. The search
+    /// in Unicode's table would take most of the time of quoting, so each word is computed at its first use.
+    static PRINTABLE: [OnceLock<u64>; 0x2_0000 / 64] = [const { OnceLock::new() }; _];
+
+    if character.is_ascii() {
+        return !character.is_ascii_control();
+    }
+    let (word, bit) = (u32::from(character) / 64, u32::from(character) % 64);
+    let Some(bits) = PRINTABLE.get(word as usize) else { return is_visible(character) };
+    let visible = (0..64).filter(|bit| char::from_u32(word * 64 + bit).is_some_and(is_visible));
+    bits.get_or_init(|| visible.map(|bit| 1 << bit).sum()) & (1 << bit) != 0
+}
+
+fn is_visible(character: char) -> bool {
+    !matches!(character.general_category_group(), GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
 }
 
 /// Why quoted text cannot be read, in Go's words.
@@ -142,6 +171,13 @@ mod tests {
         ];
         for (bytes, text) in cases {
             assert_eq!(quote(bytes), text);
+        }
+    }
+
+    #[test]
+    fn the_remembered_verdicts_are_those_of_unicodes_table() {
+        for character in '\0'..'\u{20100}' {
+            assert_eq!(is_printable(character), character == ' ' || is_visible(character), "{character:?}");
         }
     }
 

@@ -89,7 +89,7 @@ fn host_name(host: &str, kind: &str) -> Option<GeneralName> {
 /// The local part is in hexadecimal digits, because its case matters.
 fn mailbox_name(address: &str) -> Option<GeneralName> {
     let (local, domain) = mailbox(address).filter(|(_, domain)| !domain.starts_with('*'))?;
-    let local: String = local.bytes().map(|byte| format!("{byte:02x}")).collect();
+    let local = kvorum_base::ids::bytes_to_hex(local.as_bytes());
     Some(dns_name(&format!("x{local}.@{domain}"), EMAIL))
 }
 

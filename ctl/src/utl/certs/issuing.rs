@@ -163,8 +163,7 @@ pub fn authority_certificate(key: &KeyPair) -> Result<String, Failure> {
 /// The name follows from the key, so that two authorities never share one, and a key finds its certificate.
 pub fn authority_name(key: &KeyPair) -> String {
     let hash = digest(&SHA256, key.public_key_raw());
-    let id: String = hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{AUTHORITY_PREFIX}{id}")
+    format!("{AUTHORITY_PREFIX}{}", kvorum_base::ids::bytes_to_hex(&hash.as_ref()[..8]))
 }
 
 pub fn end_of(certificate: &CertificateFields) -> SystemTime {
