@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use kvorum_base::ids::bytes_to_hex;
-use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
+use lz4_flex::frame::{FrameDecoder, FrameEncoder};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -99,8 +99,8 @@ pub(crate) fn pack(body: &[u8], cipher: Option<&dyn Cipher>) -> Result<Vec<u8>, 
     if body.len() as u64 > OBJECT_BYTES_MAX / 16 * 15 {
         return Err(format!("a record of about {} bytes is too large for the archive", body.len()));
     }
-    let info = FrameInfo::new().block_size(BlockSize::Max256KB);
-    let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
+    // The encoder declares small blocks for a small body. Each reader clears a buffer of the declared size.
+    let mut encoder = FrameEncoder::new(Vec::new());
     encoder.write_all(body).expect("a vector takes every byte");
     let compressed = encoder.finish().expect("a vector takes every byte");
     match cipher {

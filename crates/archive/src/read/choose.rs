@@ -90,12 +90,7 @@ impl Archive {
             Some(number) => all.iter().find(|described| described.timeline.number == number)?,
             None => select(&all, At::Latest).ok()?,
         };
-
-        let is_covered = |last: &Point| described.timeline.first.is_some_and(|first| first.rank() <= last.rank());
-        let point =
-            described.timeline.last.filter(|last| is_covered(last) && described.timeline.problems.is_empty())?;
-        let doubts = doubts(At::Latest, &point, None, &described.jumps);
-        Some(Chosen { point, doubts, next: None, others: Vec::new(), last: Some(point) })
+        latest_by_header(described)
     }
 
     /// Finds the point that `at` means in one timeline.
@@ -185,6 +180,14 @@ impl Archive {
             Err(_) => Error::Object { error, last_good: None },
         }
     }
+}
+
+/// [`Archive::latest_by_header`] in one timeline.
+pub(super) fn latest_by_header(described: &Described) -> Option<Chosen> {
+    let is_covered = |last: &Point| described.timeline.first.is_some_and(|first| first.rank() <= last.rank());
+    let point = described.timeline.last.filter(|last| is_covered(last) && described.timeline.problems.is_empty())?;
+    let doubts = doubts(At::Latest, &point, None, &described.jumps);
+    Some(Chosen { point, doubts, next: None, others: Vec::new(), last: Some(point) })
 }
 
 /// Reads on from `next`, the entry last read, and returns the first point whose revision exceeds `revision`.

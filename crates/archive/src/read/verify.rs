@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kvorum_store::{Backend, CommitBatch, Revision};
 
 use super::Archive;
+use super::choose::latest_by_header;
 use super::compacted::{open_store, remove_compacted};
 use super::restore::{Progress, Step};
 use crate::catalog::Described;
@@ -112,7 +113,10 @@ impl Archive {
     /// Restores the latest point with the same calls as a real restore, so that verification misses none of a restore's
     /// checks.
     async fn restore_latest(&self, described: &Described, scratch: Scratch<'_>) -> Result<(), Error> {
-        let point = self.choose_in(described, At::Latest).await?.point;
+        let point = match latest_by_header(described) {
+            Some(chosen) => chosen.point,
+            None => self.choose_in(described, At::Latest).await?.point,
+        };
         let mut backend = scratch().map_err(Error::Receiver)?;
         let mut receive = |step| match step {
             Step::Restart(_) => scratch().map(|empty| backend = empty),
