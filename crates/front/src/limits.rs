@@ -114,9 +114,15 @@ pub const LOGGED_NAME_CHARACTERS_MAX: usize = 128;
 /// Attempts at one login while users, roles or permissions keep changing.
 pub const LOGIN_ATTEMPTS_MAX: usize = 16;
 
-/// Range replies of several slices that one connection thread assembles or measures at the same time; others wait. As
-/// many further replies read their first slice from the backend.
+/// Range replies of several slices that one connection thread assembles or measures at the same time; others wait.
 pub const LONG_RANGES_PER_THREAD: usize = 4;
+
+/// Replies of one connection thread whose first slice is queued for the reader pool. That many share the cost of one
+/// hand-over between the threads.
+pub const FIRST_SLICES_PER_THREAD: usize = 64;
+
+/// How long a reader thread keeps the results of short reads while it does further ones: about one read of a slow disk.
+pub const READ_BATCH_TIME_MAX: Duration = Duration::from_millis(1);
 
 /// Largest number of concurrent calls on one connection, even if `--max-concurrent-streams` is higher. Further calls
 /// are refused by HTTP/2, before our code handles them. etcd has no such limit by default, but each open stream costs

@@ -8,7 +8,8 @@
 //!   until raft answers. The [`flush_signal`] tells that there are some.
 //! - [`replies`] ends calls and counts them ([`ended_call`]); [`streams`] sends the responses of streaming calls.
 //! - [`slices`] lets small calls pass between the slices of bulk work, and [`turns`] limits how much of it runs.
-//! - [`reader_pool`] reads the database, and [`watch_hub`] connects the thread's watchers to the member.
+//! - [`reader_pool`] reads the database, and [`short_reads`] batches that work.
+//! - [`watch_hub`] connects the thread's watchers to the member.
 
 mod callers;
 mod ended_call;
@@ -18,6 +19,7 @@ mod proposals;
 mod reader_pool;
 mod reads;
 mod replies;
+mod short_reads;
 mod slices;
 mod streams;
 mod turns;

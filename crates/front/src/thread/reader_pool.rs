@@ -13,13 +13,10 @@ pub async fn on_reader_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send +
         .map_err(|error| Status::new(Code::Internal, format!("cannot read the database: {error}")))
 }
 
-/// As [`on_reader_pool`], for the reply to a call, whose record tells the time.
-pub async fn timed_read<T: Send + 'static>(
-    respond: &mut Responder,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
+/// Waits for a read of the reply to a call, whose record tells the time.
+pub async fn timed_read<T>(respond: &mut Responder, read: impl Future<Output = T>) -> T {
     let began = Instant::now();
-    let read = on_reader_pool(work).await;
+    let read = read.await;
     respond.add_to_record(|record| add_wait(&mut record.waited.database, began.elapsed()));
     read
 }

@@ -18,9 +18,10 @@ use kvorum_telemetry::metrics::{GrpcCode, RequestDurations};
 use kvorum_watch::WatchHub;
 
 use super::ended_call::EndedCall;
+use super::short_reads::ShortReads;
 use super::slices::next_slice;
 use super::turns::Turns;
-use crate::limits::{LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, NAMED_WATCHERS_MIN};
+use crate::limits::{FIRST_SLICES_PER_THREAD, LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, NAMED_WATCHERS_MIN};
 use crate::transport::{
     Call, CallRecord, HEAD_BYTES, Responder, Status, StreamMeter, StreamResponder, add_wait, deadline_reached,
 };
@@ -33,8 +34,9 @@ pub struct Replies {
     activity: RefCell<ThreadActivity>,
     /// Limits how many replies of several slices are built at the same time.
     pub long_turns: Rc<Turns>,
-    /// Limits how many replies read their first slice from the backend at the same time.
+    /// Limits how many replies wait in `first_slices`, where a call can no longer be canceled.
     pub first_turns: Rc<Turns>,
+    pub first_slices: Rc<ShortReads>,
 }
 
 impl Replies {
@@ -42,7 +44,8 @@ impl Replies {
         let durations = core.metrics.durations.for_thread();
         let activity = RefCell::new(ThreadActivity::new(worker as u64));
         let long_turns = Turns::new(LONG_RANGES_PER_THREAD);
-        Self { core, worker, durations, activity, long_turns, first_turns: Turns::new(LONG_RANGES_PER_THREAD) }
+        let first_turns = Turns::new(FIRST_SLICES_PER_THREAD);
+        Self { core, worker, durations, activity, long_turns, first_turns, first_slices: Rc::default() }
     }
 
     /// Answers a unary call.

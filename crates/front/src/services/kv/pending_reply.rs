@@ -28,7 +28,12 @@ pub fn answer(reply: StoreReply, mut pending: PendingReply) {
 }
 
 async fn advance_with_backend(mut reply: StoreReply, mut pending: PendingReply, held: [Charge; 2]) {
-    let read = reply.read_first_slice(move || Ok((pending.advance_with_backend(RANGE_SLICE_BYTES)?, pending))).await;
+    let read = reply.read_first_slice(move || {
+        let progress = pending.advance_with_backend(RANGE_SLICE_BYTES);
+        let bytes = pending.held_bytes();
+        (progress.map(|progress| (progress, pending)), bytes)
+    });
+    let read = read.await;
     drop(held);
     match read {
         Ok(Some((progress, pending))) => continue_after_first_slice(reply, pending, progress),
@@ -104,7 +109,7 @@ async fn read(
             }
             Progress::NeedsBackend => {
                 let read = move || (pending.advance_with_backend(BACKEND_SLICE_BYTES), pending);
-                let (progress, rest) = timed_read(&mut reply.respond, read).await?;
+                let (progress, rest) = timed_read(&mut reply.respond, on_reader_pool(read)).await?;
                 pending = rest;
                 progress.map_err(|error| reply.owner.status(&error))?
             }

@@ -60,8 +60,12 @@ async fn advance_with_backend(
     mut cursor: RangeCursor,
     held: [Charge; 2],
 ) {
-    let read =
-        reply.read_first_slice(move || Ok((cursor.advance_slice_with_backend(RANGE_SLICE_BYTES)?, cursor))).await;
+    let read = reply.read_first_slice(move || {
+        let progress = cursor.advance_slice_with_backend(RANGE_SLICE_BYTES);
+        let bytes = cursor.encoded_len();
+        (progress.map(|progress| (progress, cursor)), bytes)
+    });
+    let read = read.await;
     drop(held);
     match read {
         Ok(Some((progress, cursor))) => continue_after_first_slice(reply, &request, cursor, progress, None),
@@ -252,7 +256,7 @@ async fn collect_range(
             }
             Progress::NeedsBackend => {
                 let read = move || (cursor.advance_slice_with_backend(BACKEND_SLICE_BYTES), cursor);
-                let (advanced, rest) = timed_read(&mut reply.respond, read).await?;
+                let (advanced, rest) = timed_read(&mut reply.respond, on_reader_pool(read)).await?;
                 cursor = rest;
                 progress = advanced.map_err(|error| read_status(&error))?;
             }

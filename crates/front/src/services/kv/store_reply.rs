@@ -37,15 +37,16 @@ impl StoreReply {
     }
 
     /// Reads the first slice of a reply from the backend. Most replies end there, so this does not wait for the
-    /// [`Self::turn`] of long ones. `None` if the client has gone.
+    /// [`Self::turn`] of long ones. `read` also returns the bytes that it has found. `None` if the client has gone.
     pub async fn read_first_slice<T: Send + 'static>(
         &mut self,
-        read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
+        read: impl FnOnce() -> (Result<T, ReadError>, usize) + Send + 'static,
     ) -> Result<Option<T>, Status> {
         let turn = wait_for_turn(&self.context.replies.first_turns, &mut self.respond).await;
         if turn.is_none() || !self.should_continue(0)? {
             return Ok(None);
         }
+        let read = self.context.replies.first_slices.read(self.respond.account(), read);
         timed_read(&mut self.respond, read).await?.map(Some).map_err(|error| self.owner.status(&error))
     }
 
