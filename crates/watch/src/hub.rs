@@ -11,6 +11,7 @@ use super::outbox::{Outbox, OutboxReceiver, OutboxShared, outbox};
 use super::publisher::{PublisherShared, ThreadQueue};
 use super::slices::SliceCache;
 use super::state::HubState;
+use super::wakeups::Wakeups;
 use super::{HeaderSource, HistorySource, PROGRESS_INTERVAL_MIN, WatchConfig, WatchPermits};
 
 /// The watch state of one connection thread, shared by the thread's streams and the tasks that deliver events.
@@ -74,6 +75,7 @@ impl WatchHub {
             thread_bytes_max: Cell::new(config.limits.thread_bytes),
             counters: Arc::clone(&queue.counters),
             catch_up: Rc::clone(&catch_up),
+            wakeups: Wakeups::new(Arc::clone(&queue)),
         });
         let state =
             HubState::new(config, header, permits, Arc::clone(&shared), Arc::clone(&queue), Rc::clone(&catch_up));
@@ -136,8 +138,9 @@ impl Drop for WatchHub {
 async fn deliver_published(inner: Rc<Inner>) {
     loop {
         assert!(!inner.is_broken.get(), "a panic left the watch state of this thread inconsistent");
+        inner.outbox.wakeups.begin_round();
         let more = inner.state.borrow_mut().deliver_turn();
-        if more {
+        if more || inner.outbox.wakeups.has_waiting() {
             tokio::task::yield_now().await;
         } else {
             inner.queue.wake.notified().await;

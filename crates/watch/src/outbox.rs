@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use super::history::HistoryFailure;
 use super::pin::PinnedHistory;
 use super::publisher::ThreadCounters;
+use super::wakeups::Wakeups;
 use super::{WatchLimits, catch_up::CatchUpSignal};
 use std::sync::Arc;
 
@@ -52,6 +53,7 @@ pub(super) struct OutboxShared {
     pub(super) thread_bytes_max: Cell<usize>,
     pub(super) counters: Arc<ThreadCounters>,
     pub(super) catch_up: Rc<CatchUpSignal>,
+    pub(super) wakeups: Wakeups,
 }
 
 impl OutboxShared {
@@ -155,6 +157,12 @@ impl OutboxState {
         self.bytes <= limits.outbox_bytes / 2
             && self.messages <= limits.outbox_messages / 2
             && (self.bytes < limits.outbox_bytes_floor || !self.shared.is_scarce())
+    }
+
+    fn wake_receiver(&mut self) {
+        if let Some(waker) = self.receiver_waker.take() {
+            self.shared.wakeups.wake(waker);
+        }
     }
 
     fn wake_receiver_later(&mut self, context: &Context<'_>) {
@@ -328,9 +336,7 @@ impl Drop for Outbox {
     fn drop(&mut self) {
         let mut state = self.state.borrow_mut();
         state.producer_gone = true;
-        if let Some(waker) = state.receiver_waker.take() {
-            waker.wake();
-        }
+        state.wake_receiver();
     }
 }
 
@@ -417,9 +423,7 @@ impl OutboxHandle {
         state.bytes += size.bytes;
         state.messages += size.messages;
         state.shared.counters.add_pending_events(size.events as i64);
-        if let Some(waker) = state.receiver_waker.take() {
-            waker.wake();
-        }
+        state.wake_receiver();
     }
 
     /// Appends one gRPC frame. `write` must write a message of exactly `length` bytes.
@@ -460,9 +464,7 @@ impl OutboxHandle {
             }
         }
 
-        if let Some(waker) = state.receiver_waker.take() {
-            waker.wake();
-        }
+        state.wake_receiver();
     }
 }
 

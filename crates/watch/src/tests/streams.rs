@@ -1,11 +1,14 @@
 //! Tests of streams under load and when they end: slow clients, many watchers, fragments, progress notifications,
 //! failures.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::WatchCreateRequest;
 
+use super::super::wakeups::WAKEUPS_PER_ROUND;
 use super::super::{StreamEnd, WatchConfig, WatchLimits};
 use super::world::*;
 
@@ -56,6 +59,32 @@ fn watchers_of_a_slow_client_read_history_and_catch_up() {
             assert_eq!(world.hub.lagging(10), []);
             assert_eq!(world.publisher.statistics().pending_events, 0);
         }
+    });
+}
+
+#[test]
+fn other_tasks_run_between_the_streams_that_one_event_wakes() {
+    run(|| async {
+        let world = World::new(WatchConfig::default());
+        let (streams, served) = (10 * WAKEUPS_PER_ROUND, Rc::new(Cell::new(0)));
+        for _ in 0..streams {
+            let (mut client, served) = (world.client(), Rc::clone(&served));
+            client.watched(create("a")).await;
+            tokio::task::spawn_local(async move {
+                client.next().await;
+                served.update(|served| served + 1);
+            });
+        }
+        settle().await;
+
+        world.put("a", "1");
+        let mut at_once = Vec::new();
+        for _ in 0..100 {
+            tokio::task::yield_now().await;
+            at_once.push(served.take());
+        }
+        assert_eq!(at_once.iter().sum::<usize>(), streams);
+        assert!(at_once.iter().all(|served| *served <= 2 * WAKEUPS_PER_ROUND), "{at_once:?}");
     });
 }
 
