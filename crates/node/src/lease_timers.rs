@@ -325,6 +325,7 @@ impl LeaseTimers {
 
             self.expiries.pop_first();
             let timer = self.timers.get_mut(&id).expect("an expiry belongs to a timer");
+            assert_eq!(timer.due, Some(due), "no outdated expiry stays in the queue");
             // A lease that stalled renewals have extended is checked again at its new end, an expired lease after
             // `REVOKE_RETRY`.
             let later_end = timer.end(self.stall_time).filter(|end| *end > now && !timer.is_expired);
@@ -349,6 +350,7 @@ impl LeaseTimers {
 
             self.checkpoints.pop_first();
             let timer = self.timers.get_mut(&id).expect("a checkpoint belongs to a timer");
+            assert_eq!(timer.checkpoint_due, Some(due), "no outdated checkpoint stays in the queue");
             timer.checkpoint_due = None;
             let left = timer.end(self.stall_time).map_or(Duration::ZERO, |end| end - now);
             let remaining = whole_seconds(left) + i64::from(left.subsec_nanos() > 0);
@@ -367,7 +369,9 @@ impl LeaseTimers {
     }
 
     fn set_deadline(&mut self, id: LeaseId, deadline: MemberTime) {
+        assert!(self.term.is_some(), "only the timers of a leader run");
         let timer = self.timers.get_mut(&id).expect("the caller checked that the lease exists");
+        assert!(!timer.is_expired, "an expired lease gets no new deadline from the same leader");
         let previous = timer.due;
         timer.set_deadline(deadline, Duration::ZERO, self.stall_time);
         self.expiries.remove_due(previous, id);
@@ -445,7 +449,8 @@ trait RemoveDue {
 impl RemoveDue for BTreeSet<(MemberTime, LeaseId)> {
     fn remove_due(&mut self, due: Option<MemberTime>, id: LeaseId) {
         if let Some(due) = due {
-            self.remove(&(due, id));
+            let was_queued = self.remove(&(due, id));
+            assert!(was_queued, "a timer is queued at the time that it records");
         }
     }
 }

@@ -113,6 +113,7 @@ impl LogWindow {
 
     /// Drops the oldest entries from memory, at most up to `last`.
     fn drop_while(&mut self, last: u64, condition: impl Fn(&Self) -> bool) {
+        assert!(!self.entries.is_empty() || self.bytes == 0, "only entries in memory count towards the window");
         while let Some(entry) = self.entries.front().filter(|entry| entry.index <= last && condition(self)) {
             self.before = (entry.index, entry.term);
             self.bytes -= entry_bytes(entry);
@@ -129,6 +130,9 @@ impl LogWindow {
     /// Records that the write-ahead log does not hold the entries before `first` any more. Entries in memory stay
     /// available.
     pub(crate) fn release_before(&mut self, first: u64) {
+        assert!(self.first_available <= self.first_in_memory(), "all entries in memory are available");
+        assert_eq!(self.terms[0].0 + 1, self.first_available, "the terms begin just before the first available entry");
+
         let first = first.min(self.before.0 + 1);
         if first <= self.first_available {
             return;

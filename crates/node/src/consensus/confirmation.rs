@@ -118,6 +118,7 @@ impl Consensus {
     }
 
     pub(super) fn begin_round(&mut self) {
+        assert_eq!(self.role(), Role::Leader, "only a leader begins a round of heartbeats");
         self.rounds.is_wanted = false;
         self.rounds.current += 1;
         self.record_answer(self.id(), self.rounds.current);
@@ -138,6 +139,7 @@ impl Consensus {
     }
 
     fn record_answer(&mut self, member_id: MemberId, round: u64) {
+        assert!(round <= self.rounds.current, "only a round that has begun is answered");
         let Rounds { answered, confirmed, .. } = &mut self.rounds;
         answered.entry(member_id).and_modify(|known| *known = round.max(*known)).or_insert(round);
         for &round in answered.values() {
@@ -160,6 +162,7 @@ impl Consensus {
 
         let index = self.has_committed_in_term().then(|| self.commit_index());
         let round = if index.is_some() && self.is_confirmed_by_asking(asker) { 0 } else { self.request_round() };
+        assert!(round == 0 || round > self.rounds.confirmed, "a read is confirmed only by a round that began after it");
         self.rounds.requests.push(ReadRequest { asker, context, round, index });
         self.answer_read_requests();
     }
@@ -179,6 +182,7 @@ impl Consensus {
             return;
         }
 
+        assert_eq!(self.role(), Role::Leader, "requests for a read index end with the leadership");
         let commit = self.commit_index();
         let announced = self.announced_commit_index();
         let confirmed = self.rounds.confirmed;

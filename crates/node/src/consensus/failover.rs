@@ -232,6 +232,9 @@ impl Consensus {
     /// Campaigns if this member is the first in the order and a majority has given up the leader. Unless it
     /// `has_waited` for late voters, it needs all of them.
     fn follow_order(&mut self, has_waited: bool) {
+        assert_eq!(self.raw.raft.state, StateRole::Follower, "only a follower takes part in a failover");
+        assert!(!self.may_lack_confirmed_entries(), "a member that may have lost entries stays out of a failover");
+
         let own = Rank::new(self.id().0, self.last_position(), true, self.avoids_leadership);
         let first = self.failover.requests.values().max_by_key(|request| Rank::of_sender(request));
         if let Some(request) = first.filter(|request| Rank::of_sender(request) > own).cloned() {

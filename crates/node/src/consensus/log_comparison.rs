@@ -227,6 +227,7 @@ impl Consensus {
     /// so it waits while one is heard.
     fn skip_terms_if_voters_stay_silent(&mut self, delayed: &[Message]) {
         let Some(LogComparison { now, round, .. }) = &self.log_comparison else { return };
+        assert!(round.waited <= *now, "no wait has begun before the comparison");
         let mut candidates = delayed.iter().filter_map(|message| self.helped_by(message));
         if round.waited >= self.election_ticks
             && candidates.any(|candidate| self.must_skip_terms_for(candidate))

@@ -42,6 +42,8 @@ impl Consensus {
                 return Some(persist);
             }
         }
+
+        assert!(self.written.term.max(self.durable.term) >= self.term(), "each new term is handed out for writing");
         None
     }
 
@@ -50,12 +52,19 @@ impl Consensus {
     fn next_ready(&mut self) -> Option<Persist> {
         let mut ready = self.raw.ready();
         let number = ready.number();
+        assert!(number > BOOTSTRAP_NUMBER, "no write of raft is taken for the bootstrap");
+        assert!(self.unpersisted.back().is_none_or(|last| last.number < number), "writes are numbered in order");
+
         self.committed.extend(ready.take_committed_entries());
         for state in ready.take_read_states() {
             self.record_read_state(&state.request_ctx, LogIndex(state.index));
         }
 
         let entries: Vec<LogEntry> = ready.entries().iter().map(from_raft_entry).collect();
+        debug_assert!(
+            entries.is_sorted_by(|one, next| one.index + 1 == next.index),
+            "the entries of a write have no gap"
+        );
         let snapshot = (!ready.snapshot().is_empty()).then(|| {
             let metadata = ready.snapshot().get_metadata();
             let state = metadata.get_conf_state().clone();
@@ -260,15 +269,23 @@ impl Consensus {
                 done.messages.retain(|message| message.msg_type != MessageType::MsgReadIndex);
             }
             self.outbox.extend(done.messages.into_iter().map(from_raft_message));
-            self.durable = done.hard_state.unwrap_or(self.durable);
+            let durable = done.hard_state.unwrap_or(self.durable);
+            assert!(durable.term >= self.durable.term, "the term on disk never falls");
+            self.durable = durable;
             self.unpersisted_bytes -= done.entry_bytes;
             snapshot_index = done.snapshot.or(snapshot_index);
             last = Some(done.number);
         }
 
+        assert!(
+            !self.unpersisted.is_empty() || self.unpersisted_bytes == 0,
+            "only unfinished writes count as unpersisted bytes"
+        );
+
         let Some(last) = last else { return };
         self.raw.on_persist_ready(last);
         if let Some(index) = snapshot_index {
+            assert!(index >= self.applied, "a snapshot never takes back applied entries");
             self.applied = index;
             self.last_write = self.applied_position();
             self.raw.advance_apply_to(index.0);
@@ -281,6 +298,7 @@ impl Consensus {
         if index > self.announced_commit_index() || self.is_too_early_to_leave(index) {
             return None;
         }
+        assert!(index <= self.persisted_index(), "entry {index} is durable here before it is applied");
         self.committed.pop_front().map(|entry| from_raft_entry(&entry))
     }
 

@@ -88,6 +88,10 @@ impl Flow {
             self.inflight.pop_front();
         }
         self.forget_from(progress.next_idx);
+        assert!(
+            !self.inflight.is_empty() || self.inflight_bytes == 0,
+            "only unacknowledged appends count as in flight"
+        );
 
         let room = bytes_max.saturating_sub(self.inflight_bytes);
         let counted = self.inflight.len() - self.inflight.len() % INFLIGHT_STEP_MESSAGES;
@@ -334,6 +338,7 @@ impl Consensus {
         });
 
         for (id, transfers) in self.transfers.iter_mut().filter(|(_, transfers)| transfers.pause_ticks_left > 0) {
+            assert!(!transfers.is_running, "no transfer of the database runs during a backoff");
             transfers.pause_ticks_left -= 1;
             if transfers.pause_ticks_left == 0 {
                 self.raw.report_snapshot(*id, SnapshotStatus::Finish);
