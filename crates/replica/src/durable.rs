@@ -45,6 +45,7 @@ impl Write {
     /// Merges `next` into this write if its entries directly follow in the same term, so that one system call writes
     /// both. Returns `next` if it cannot be merged.
     pub(crate) fn absorb(&mut self, mut next: Persist) -> Option<Persist> {
+        assert!(self.persist().number < next.number, "writes are queued in the order in which raft made them");
         let Self::Append(Append(own)) = self else { return Some(next) };
         let ends = own.entries.last().zip(next.entries.first());
         let continues = ends.is_some_and(|(last, first)| (last.index + 1, last.term) == (first.index, first.term));
@@ -125,6 +126,7 @@ impl Appended {
     /// Merges this append with the earlier unsynced appends in `before`, so that a single sync covers all of them.
     pub fn after(self, before: Option<Self>) -> Self {
         let Some(before) = before else { return self };
+        assert!(before.number < self.number, "writes reach the log in the order in which raft made them");
         Self {
             number: self.number,
             must_sync: before.must_sync || self.must_sync,

@@ -47,6 +47,12 @@ impl ForwardedMessages {
             let (_, message) = self.messages.pop_front().expect("front() returned it");
             self.bytes -= entry_bytes(&message);
         }
+        debug_assert_eq!(
+            self.bytes,
+            self.messages.iter().map(|(_, message)| entry_bytes(message)).sum::<usize>(),
+            "only queued messages count towards the limit"
+        );
+
         // Only the newest messages have no deadline yet.
         for (deadline, _) in self.messages.iter_mut().rev().take_while(|(deadline, _)| deadline.is_none()) {
             *deadline = Some(now + timeout);

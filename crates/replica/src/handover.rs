@@ -80,6 +80,7 @@ impl Handover {
         self.passed = self.passed.filter(|_| consensus.transferee().is_some());
         let trial = self.trial.take().filter(|trial| now <= trial.began + config.election_timeout * 3 / 4);
         let reason = self.reason(now, stalls, config)?;
+        assert_eq!(consensus.leader(), Some(consensus.id()), "only a leader resigns");
 
         // Unless a trial is running, start one: append an empty entry to see who can store it.
         let Some(trial) = trial else {

@@ -232,6 +232,11 @@ impl<W> LeaseKeeper<W> {
 
         let expiry_cutoff = self.postponement.expiry_cutoff(now, consensus);
         for mut request in self.unconfirmed.drain(..due) {
+            assert!(
+                request.renewed_again.is_empty() || request.renewed_again.len() == request.outcomes.len(),
+                "each lease of a request has one outcome"
+            );
+
             // A lease may have expired while the request waited for the store, so renew it again. If that fails, the
             // outcome becomes `Undecided`, so the sender asks again.
             for (id, outcome) in request.renewed_again.iter().zip(&mut request.outcomes) {
@@ -263,6 +268,9 @@ impl<W> LeaseKeeper<W> {
         ids: &RequestIds,
         shared: &SharedReplica<W>,
     ) {
+        let last_round = self.unconfirmed.back().map_or(0, |request| request.round);
+        assert!(last_round <= consensus.current_round() + 1, "renewals wait in the order of their rounds");
+
         let expiry_cutoff = self.postponement.expiry_cutoff(now, consensus);
         let commit_index = consensus.commit_index();
         let known_until = if consensus.has_committed_in_term() { commit_index } else { LogIndex::MAX };
@@ -319,6 +327,9 @@ impl<W> LeaseKeeper<W> {
         timers: &mut LeaseTimers,
         revoker: Caller<'_>,
     ) -> usize {
+        let is_own_term = consensus.role() == Role::Leader && consensus.term() == self.term;
+        assert!(is_own_term, "only the leader of term {} revokes leases by that term's timers", self.term);
+
         self.credit_stalls(now, || &mut *timers);
         if !timers.run_in(self.term) || timers.next_due().is_none_or(|due| due > now) {
             return 0;
@@ -374,6 +385,9 @@ impl<W> LeaseKeeper<W> {
         shared: &SharedReplica<W>,
         answers: &mut Vec<(W, Renewed)>,
     ) -> Option<(RemainingTimes, MemberTime)> {
+        let has_ended = consensus.role() != Role::Leader || consensus.term() != self.term;
+        assert!(has_ended, "lease deadlines are passed on only when no further renewal can be acknowledged");
+
         self.fail(EtcdError::NoLeader, answers);
 
         // Holders could not renew since this member's last contact with a quorum. If that is too long ago, the
@@ -399,5 +413,6 @@ impl<W> LeaseKeeper<W> {
 }
 
 fn propose(consensus: &mut Consensus, ids: &RequestIds, request: InternalRaftRequest) {
+    assert_eq!(consensus.role(), Role::Leader, "checkpoints are never forwarded to another leader");
     consensus.propose(std::iter::once(requests::encode_with_id(ids, Caller::NOBODY, request).1));
 }

@@ -139,6 +139,10 @@ impl<W> Waiters<W> {
     }
 
     pub(crate) fn insert(&mut self, mut proposed: Proposed<W>, output: &mut RaftOutput<W>) {
+        assert!(
+            proposed.copy.is_none() || proposed.term.is_some(),
+            "only a proposal that is bound to a term may be repeated"
+        );
         if let Some(Lookup::Found(index, outcome)) = proposed.ticket.map(|ticket| self.applied_writes.find(ticket)) {
             return output.replies.push(answer_again(proposed.waiter, index, outcome));
         }
@@ -172,6 +176,11 @@ impl<W> Waiters<W> {
 
     /// Removes the waiters whose deadline has passed, in the order of their ids.
     pub(crate) fn take_expired(&mut self, now: MemberTime) -> impl Iterator<Item = W> + use<W> {
+        debug_assert!(
+            self.by_id.values().all(|proposed| self.first_deadline <= proposed.deadline),
+            "no waiter is due before the first deadline"
+        );
+
         let mut expired = Vec::new();
         if self.first_deadline <= now {
             expired = self.take(|proposed| proposed.deadline <= now);
@@ -205,6 +214,11 @@ impl<W> Waiters<W> {
         let mut taken: Vec<_> = self.by_id.extract_if(|_, proposed| is_meant(proposed)).map(|(_, one)| one).collect();
         taken.sort_unstable_by_key(|proposed| proposed.id);
         self.copies_bytes -= taken.iter().map(Proposed::copy_bytes).sum::<usize>();
+        debug_assert_eq!(
+            self.copies_bytes,
+            self.by_id.values().map(Proposed::copy_bytes).sum::<usize>(),
+            "only the copies of waiting proposals count towards the limit"
+        );
         taken
     }
 }

@@ -194,6 +194,7 @@ impl<W> Raft<W> {
         }
 
         self.consensus.assert_invariants();
+        assert_eq!(self.leases.is_some(), self.leading_term.is_some(), "leases are kept by the leader, and only by it");
         for mut message in self.consensus.take_messages() {
             self.handover.mark_order(&mut message);
             self.announce_floor_min(&mut message);
@@ -251,6 +252,7 @@ impl<W> Raft<W> {
 
     fn queue_write(&mut self, persist: Persist, shared: &SharedReplica<W>) {
         if let Some(position) = &persist.snapshot {
+            assert!(position.index >= self.restored_index, "no database replaces a newer one");
             self.restored_index = position.index;
             self.owed_jump = None;
             // The snapshot may contain this member's proposals, whose entries it will never apply. They must not be
@@ -565,7 +567,9 @@ impl<W> Raft<W> {
     fn answer_all(&mut self, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
         self.close(output);
         self.advance_transfers(self.now, output);
+        assert!(self.transfers.is_empty(), "a member that stops answers all requests for a transfer");
         output.in_doubt.extend(shared.waiters().take_expired(MemberTime::END).map(|waiter| (waiter, InDoubt::Stopped)));
+        assert_eq!(shared.expected() + self.held_requests(), 0, "a member that stops answers all proposals");
         self.reads.take_expired(MemberTime::END, |waiter| output.reads.push((waiter, Err(EtcdError::Stopped))));
         if let Some(leases) = &mut self.leases {
             leases.fail(EtcdError::Stopped, &mut output.renewals);

@@ -51,6 +51,7 @@ impl<W> Reads<W> {
     /// Starts a batch for all waiting reads.
     pub(crate) fn begin(&mut self) {
         assert!(self.batch.is_none(), "one batch of reads is in flight at a time");
+        assert!(!self.next.is_empty(), "a quorum is asked only for reads that wait");
         self.batch = Some(ReadBatch { first_context: self.next_context, reads: std::mem::take(&mut self.next) });
     }
 
@@ -84,6 +85,10 @@ impl<W> Reads<W> {
 
     /// Serves the reads whose index is applied.
     pub(crate) fn take_applied(&mut self, applied: LogIndex, mut serve: impl FnMut(W)) {
+        debug_assert!(
+            self.confirmed.iter().is_sorted_by_key(|(index, _)| *index),
+            "confirmed reads wait in the order of their indexes"
+        );
         while self.confirmed.front().is_some_and(|(index, _)| *index <= applied) {
             let (_, reads) = self.confirmed.pop_front().expect("front() returned it");
             reads.into_iter().for_each(|read| serve(read.waiter));

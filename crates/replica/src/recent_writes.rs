@@ -59,6 +59,11 @@ impl<T> RecentWrites<T> {
             }
         }
 
+        assert!(
+            self.repetitions.front().is_none_or(|(first, _)| *first > self.complete_after),
+            "a repetition is forgotten together with its record"
+        );
+
         self.bytes += bytes;
         self.records.push_back(Record { index, id: ticket.id, value, bytes });
         if ticket.is_repetition {
@@ -77,6 +82,7 @@ impl<T> RecentWrites<T> {
         }
         self.complete_after = self.complete_after.min(index);
         self.repetitions_complete_after = self.repetitions_complete_after.min(index);
+        assert!(!self.records.is_empty() || self.bytes == 0, "only recorded writes count towards the limit");
     }
 
     pub(crate) fn last_index(&self) -> LogIndex {
@@ -85,6 +91,11 @@ impl<T> RecentWrites<T> {
 
     /// Looks for another attempt of the ticket's write.
     pub(crate) fn find(&self, ticket: Ticket) -> Lookup<'_, T> {
+        assert!(
+            self.repetitions_complete_after <= self.complete_after,
+            "the repetitions reach back at least as far as the records"
+        );
+
         let floor = ticket.floor.index;
         let is_worth_a_search = ticket.is_repetition || {
             let mut later = self.repetitions.iter().rev().take_while(|(index, _)| *index > floor);

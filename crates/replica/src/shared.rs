@@ -118,7 +118,8 @@ impl<W> SharedReplica<W> {
     }
 
     pub(crate) fn record_taken(&self, entry: &LogEntry) {
-        self.unapplied_bytes.fetch_sub(entry.data.len(), Ordering::Relaxed);
+        let counted = self.unapplied_bytes.fetch_sub(entry.data.len(), Ordering::Relaxed);
+        assert!(counted >= entry.data.len(), "each committed entry is taken once");
     }
 
     /// The bytes of committed entries that wait to be applied.
@@ -134,6 +135,7 @@ impl<W> SharedReplica<W> {
     /// must follow, such as membership changes. Returns true if raft waits for this report and must take a step now.
     pub(crate) fn report(&self, applied: LogIndex, decisions: &mut Vec<Decision>) -> bool {
         let mut feedback = self.feedback.lock();
+        assert!(applied >= feedback.applied, "the applied index never falls: {}, then {applied}", feedback.applied);
         feedback.applied = applied;
         feedback.decisions.append(decisions);
         !feedback.decisions.is_empty()

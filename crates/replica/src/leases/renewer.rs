@@ -206,7 +206,12 @@ impl<W> Renewer<W> {
         for id in request.ids {
             let answer = outcomes.next().and_then(RenewalOutcome::answer);
             let Some(lease) = self.leases.get_mut(&id) else { continue };
+            assert!(!lease.waiters.is_empty(), "a lease is tracked only while a renewal waits for it");
             if let Some(answer) = answer {
+                debug_assert!(
+                    lease.waiters.iter().is_sorted_by_key(|waiting| waiting.request),
+                    "the renewals of a lease wait in the order of their requests"
+                );
                 let asked = lease.waiters.partition_point(|waiting| waiting.request <= number);
                 output.answers.extend(lease.waiters.drain(..asked).map(|waiting| (waiting.waiter, answer)));
                 lease.failures = 0;
@@ -338,6 +343,7 @@ impl<W> Renewer<W> {
         });
         self.next_number += 1;
         let is_list = self.refused_list_at.is_none();
+        assert!(is_list || ids.len() <= 1, "a leader that takes no lists gets one lease in each request");
         (!ids.is_empty()).then_some(RenewalRequest { number, leader, ids, is_list, failures })
     }
 

@@ -70,6 +70,7 @@ impl Unapplied {
             self.changes.remove(key);
             self.order.pop_front();
         }
+        assert_eq!(self.order.is_empty(), self.changes.is_empty(), "each unapplied change has its place in the order");
         self.rules_index.take_if(|index| *index <= applied);
 
         let entries = consensus.unapplied_entries(self.read_index + 1)?;
@@ -81,6 +82,11 @@ impl Unapplied {
     }
 
     fn read(&mut self, index: LogIndex, fields: LeaseFields) {
+        assert!(
+            self.order.back().is_none_or(|(_, last)| *last < index),
+            "entries are read once, in the order of the log"
+        );
+
         let switches_authentication = fields.auth_enable.is_some() || fields.auth_disable.is_some();
         if switches_authentication || fields.alarm.is_some_and(|alarm| alarm.action() != AlarmAction::Get) {
             self.rules_index = Some(index);

@@ -138,7 +138,7 @@ impl<W> Raft<W> {
                     (Lookup::Absent, _) => Verdict::Hold,
                 };
                 match verdict {
-                    Verdict::Propose => {}
+                    Verdict::Propose => assert!(term.is_some(), "a write with a ticket is bound to its leader's term"),
                     Verdict::Hold => {
                         held.push(proposal);
                         continue;
@@ -192,6 +192,7 @@ impl<W> Raft<W> {
 
     /// Decides whether this member appends a write as the entry `index`, and records it if so.
     fn log_once(&mut self, ticket: Ticket, index: LogIndex) -> Verdict {
+        assert!(index > self.consensus.last_index(), "a write is recorded before it is appended");
         let leads = self.leading_term == Some(self.consensus.term()) && self.consensus.role() == Role::Leader;
         let Some(logged) = self.tickets.logged.as_mut().filter(|_| leads) else { return Verdict::Refuse };
         match logged.find(ticket) {

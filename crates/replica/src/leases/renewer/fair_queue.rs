@@ -41,10 +41,12 @@ impl FairQueue {
     }
 
     pub(super) fn pop(&mut self) -> Option<LeaseId> {
+        assert_eq!(self.order.len(), self.queues.len(), "each stream with a queue has one turn");
         let (_, stream) = self.order.pop_first()?;
         let queue = self.queues.get_mut(&stream).expect("a stream with a turn has a queue");
         let id = queue.leases.pop_front().expect("an empty queue is removed");
         queue.queued.remove(&id);
+        assert_eq!(queue.leases.len(), queue.queued.len(), "a stream queues each lease once");
         if queue.leases.is_empty() {
             self.queues.remove(&stream);
         } else {
@@ -56,7 +58,8 @@ impl FairQueue {
     /// Removes a stream, and returns the lease ids that it had queued.
     pub(super) fn remove(&mut self, stream: StreamId) -> VecDeque<LeaseId> {
         let Some(queue) = self.queues.remove(&stream) else { return VecDeque::new() };
-        self.order.remove(&queue.turn);
+        let owner = self.order.remove(&queue.turn);
+        assert_eq!(owner, Some(stream), "a stream knows its own turn");
         queue.leases
     }
 
