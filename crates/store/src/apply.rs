@@ -182,6 +182,7 @@ impl Writer {
         assert!(!self.has_failed, "no entry may be applied after one that failed");
 
         let first = self.uncommitted.operations.len();
+        let begin = self.shared.revision();
         let mut reads = EntryReads::new(reply_to);
         self.uncommitted.decisions.clear();
         let result = match self.dispatch(position, request, &mut reads, effects) {
@@ -200,6 +201,10 @@ impl Writer {
                 return Err(ApplyFailure { index: position.index, field, reason: error.to_string() });
             }
         };
+
+        // The quota is checked after the write, as in etcd.
+        let may_have_written = matches!(result, Ok(_) | Err(EtcdError::NoSpace));
+        assert!(may_have_written || self.shared.revision() == begin, "a rejected request changes no key");
 
         self.advance(position, first);
         Ok(result)
@@ -745,6 +750,7 @@ impl Writer {
     /// Writes a record to any bucket but `Bucket::Key`, for the next backend commit. A `value` of `None` deletes the
     /// record.
     pub(crate) fn set(&mut self, bucket: Bucket, key: Box<[u8]>, value: Option<Box<[u8]>>) {
+        assert_ne!(bucket, Bucket::Key, "keys are written only as revisions");
         let sequence = self.uncommitted.sequence;
         self.shared.records.write().set(bucket, key.clone(), value.clone(), sequence);
         self.uncommitted.push(match value {

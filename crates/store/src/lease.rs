@@ -240,10 +240,12 @@ impl Leases {
             && lease.keys.remove(key).is_some()
         {
             lease.key_bytes -= key.len();
+            debug_assert!(!lease.keys.is_empty() || lease.key_bytes == 0, "only attached keys count for a lease");
         }
     }
 
     pub(crate) fn apply(&mut self, changes: &mut LeaseChanges, revision: i64) {
+        assert!(self.unmerged.is_empty(), "the moves of an entry are merged before the next is applied");
         for (from, end) in changes.cleared.drain(..) {
             self.clear(from, end, revision);
         }

@@ -35,6 +35,8 @@ impl ChangeCounts {
     /// Adds `changes`, which must be positive, to the revision `main`.
     #[inline]
     pub(crate) fn add(&mut self, main: i64, changes: u64) {
+        debug_assert!(changes > 0, "a revision without changes has no count");
+
         // A running member always adds to the last block, which is found without a search.
         let number = main / BLOCK_REVISIONS;
         let block = match self.blocks.last_entry() {

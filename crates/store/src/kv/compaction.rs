@@ -168,6 +168,8 @@ impl Compactions {
     /// Queues a compaction to revision `target`. `previous` is the compact revision before it, and `keys` is the
     /// current number of keys.
     pub(crate) fn schedule(&mut self, target: i64, previous: i64, keys: u64, shared: &Arc<SharedStore>) {
+        assert!(self.queue.back().is_none_or(|last| last.target < target), "compactions are queued by rising revision");
+
         let phase = match self.scheduled == self.finished {
             true => Phase::Hash { job: Some(HashJob::new(shared, self.epoch, previous, target, keys)) },
             // The previous compaction is unfinished. etcd keeps no hash in that case, because the hash would not cover
@@ -300,6 +302,7 @@ impl Compactions {
                 Ok((Quick, None))
             }
             Phase::Remove { dropped, hash } => {
+                assert!(shared.purged_revision() >= target, "reads of a revision fail before its records are removed");
                 let before = uncommitted.operations.len();
                 for _ in 0..limit {
                     let Some((revision, tombstone)) = dropped.take() else { break };
@@ -310,10 +313,12 @@ impl Compactions {
                     return Ok((Removed, None));
                 }
 
+                assert_eq!(dropped.taken, dropped.added, "the backend loses each revision that the index has dropped");
                 if let Some(hash) = *hash {
                     let compact_revision = compaction.previous;
                     shared.hashes.write().add(FinishedHash { revision: target, compact_revision, hash });
                 }
+                assert!(self.finished < Some(target), "the finished compaction never goes back");
                 self.finished = Some(target);
                 self.queue.pop_front();
                 let step = if self.queue.is_empty() { Finished } else { Removed };

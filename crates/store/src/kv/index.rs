@@ -381,6 +381,7 @@ impl Index {
                 }
                 Compacted::Partial => None,
                 Compacted::Removed => {
+                    debug_assert!(!entry.is_live(), "a compaction removes no key that exists");
                     self.resident_bytes -= entry.resident_bytes();
                     Some(Retention::Remove)
                 }

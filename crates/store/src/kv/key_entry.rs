@@ -171,6 +171,7 @@ impl KeyEntry {
     /// The key's last revision before `revision`, tombstone or not. Only the revisions older than the key's latest
     /// revision are searched, so `revision` must not be above the latest.
     fn older_before(&self, revision: Revision) -> Option<Stamp> {
+        debug_assert!(revision <= self.latest().revision, "the caller has ruled out the latest revision");
         self.deleted_put().filter(|put| put.revision < revision).or_else(|| self.cold.as_ref()?.stamps.before(revision))
     }
 
@@ -191,6 +192,7 @@ impl KeyEntry {
     /// The value stays in memory until [`Self::free_deleted_value`].
     #[inline]
     pub(crate) fn delete_in_place(&mut self, revision: Revision) {
+        debug_assert!(self.is_live(), "only a key that exists is deleted");
         self.push_stamp(Stamp::tombstone(revision));
         if let Some(cold) = &mut self.cold {
             cold.lease = LeaseId::NONE;
@@ -202,7 +204,9 @@ impl KeyEntry {
     #[inline]
     fn packed_tombstone(&self, revision: Revision) -> Option<Stamp> {
         let distance = revision.main.wrapping_sub(self.main);
-        let packed = pack([distance, self.sub(), self.main.wrapping_sub(self.create_revision), self.version])?;
+        let numbers = [distance, self.sub(), self.main.wrapping_sub(self.create_revision), self.version];
+        let packed = pack(numbers)?;
+        debug_assert_eq!(unpack(packed), numbers, "a packed tombstone keeps the whole put");
         Some(Stamp { revision, create_revision: (packed >> 64) as i64, version: packed as i64 })
     }
 
@@ -232,6 +236,7 @@ impl KeyEntry {
 
     /// Keeps the encoded `KeyValue` of the latest revision in memory.
     pub(crate) fn set_value(&mut self, value: KvBytes) {
+        debug_assert!(self.lacks_value(), "a loaded value replaces neither a newer value nor a deletion");
         self.content.replace_value(Some(value));
     }
 

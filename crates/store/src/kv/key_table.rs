@@ -211,6 +211,7 @@ impl KeyTable {
 
             let live = LiveKeys::of(&chunk.entries);
             if live.count != chunk.live.count {
+                assert!(live.count < chunk.live.count, "a change of slices creates no key");
                 self.spans.record(bound, live.changed, live.count.cast_signed() - chunk.live.count.cast_signed());
                 chunk.live = live;
                 chunk.find_outdated();
@@ -381,6 +382,12 @@ impl Chunk {
 
     /// Inserts an entry. Returns the upper part of the chunk if it had to be split.
     fn insert(&mut self, position: usize, entry: KeyEntry) -> Option<Self> {
+        debug_assert!(
+            self.entries[..position].last().is_none_or(|below| below.key() < entry.key())
+                && self.entries.get(position).is_none_or(|above| entry.key() < above.key()),
+            "the keys of a chunk stay sorted and distinct"
+        );
+
         if self.entries.len() < CHUNK_KEYS {
             self.grow();
             self.place(position, entry);

@@ -181,7 +181,11 @@ pub(crate) struct RecordOverlay {
 
 impl RecordOverlay {
     pub(crate) fn set(&mut self, bucket: Bucket, key: Box<[u8]>, value: Option<Box<[u8]>>, sequence: u64) {
-        self.records.insert((bucket, key), (value, sequence));
+        let replaced = self.records.insert((bucket, key), (value, sequence));
+        assert!(
+            replaced.is_none_or(|(_, earlier)| earlier <= sequence),
+            "a record stays until the commit of its last change"
+        );
     }
 
     /// The records of one bucket, in key order.

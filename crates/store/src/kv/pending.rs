@@ -317,6 +317,7 @@ impl PendingReply {
 
     /// Frees the results, which are then read again when they are sent. All reads must be complete.
     pub fn forget_results(&mut self) {
+        assert_eq!(self.done, self.reads.len(), "only the results of complete reads are forgotten");
         for PendingRead { found, .. } in self.reads.iter_mut().filter(|read| read.found.bytes > 0) {
             *found = ReadResult { beginning: VecDeque::new(), kvs: Vec::new(), rest: Rest::All, ..*found };
         }
@@ -544,6 +545,7 @@ fn fill_in_reads(reply: &mut Reply, reads: &mut [PendingRead]) {
         Reply::Txn(txn) => txn.responses.iter_mut().for_each(|response| fill_in_reads(&mut response.reply, reads)),
         Reply::DeferredPart(DeferredPart { read, place }) => {
             let read = &mut reads[*read];
+            assert!(matches!(read.found.rest, Rest::Nothing), "a reply in one piece has all its keys in memory");
             let ReadResult { more, count, .. } = read.found;
             let kvs = std::mem::take(&mut read.found.kvs);
             *reply = match *place {

@@ -48,6 +48,7 @@ impl Run {
 
 impl SortedRevisions {
     pub(super) fn add(&mut self, mut revisions: Vec<(Revision, bool)>) {
+        assert_eq!(self.taken, 0, "all revisions are added before the first is taken");
         self.added += revisions.len() as u64;
         revisions.sort_unstable();
         self.runs.extend(Run::of(&revisions).map(Reverse));

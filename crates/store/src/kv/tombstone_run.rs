@@ -31,6 +31,8 @@ struct Run {
 
 impl TombstoneRun {
     pub(crate) fn new(index: &Arc<RwLock<Index>>, first: Revision, deleted: &DeletedKeys) -> Self {
+        assert!(deleted.count > 0, "a run of tombstones is never empty");
+        debug_assert!(deleted.first_key <= deleted.last_key, "keys are deleted in ascending order");
         Self(Arc::new(Run {
             index: Arc::clone(index),
             first,
@@ -90,6 +92,7 @@ impl TombstoneRun {
             let deleted = entries.find(|entry| entry.has_revision(Revision::new(first.main, sub)));
             put_frame(1, deleted.expect("the index keeps uncommitted tombstones").key(), &mut records);
         }
+        debug_assert_eq!(records.len(), *record_bytes, "the index returns the keys that were deleted");
         records.into()
     }
 }

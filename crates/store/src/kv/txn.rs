@@ -149,7 +149,9 @@ fn reads_previous(request: &PutRequest) -> bool {
 /// Executes requests. Each request must have passed [`prepare`], `check_range` or `check_put`, according to its kind.
 impl WriteSession<'_> {
     pub(crate) fn txn(&mut self, request: &TxnRequest, path: &Path) -> Result<Reply, BackendError> {
-        let mut reply = self.nested_txn(request, &mut &*path)?;
+        let mut rest = path;
+        let mut reply = self.nested_txn(request, &mut rest)?;
+        assert!(rest.is_empty(), "a transaction executes all branches that its compares have chosen");
         reply.revision = self.revision();
         Ok(Reply::Txn(reply))
     }

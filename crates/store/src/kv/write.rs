@@ -66,6 +66,11 @@ impl Uncommitted {
     }
 
     pub(crate) fn take(&mut self) -> Vec<Operation> {
+        debug_assert_eq!(
+            self.bytes,
+            self.operations.iter().map(Operation::bytes).sum::<usize>(),
+            "each uncommitted operation is counted once"
+        );
         self.bytes = 0;
         std::mem::take(&mut self.operations)
     }
@@ -100,6 +105,8 @@ impl<'a> WriteSession<'a> {
         pauses: &'a mut Pauses,
         reads: &'a mut EntryReads,
     ) -> Self {
+        assert!(uncommitted.lease_changes.is_empty(), "the previous entry has published its changes to leases");
+
         let index = shared.index.write();
         let begin = shared.revision();
         let slice_left = pauses.slice_keys;
@@ -318,6 +325,12 @@ impl<'a> WriteSession<'a> {
     /// appends one batch to `events` if any key has changed.
     pub(crate) fn finish(mut self, events: &mut Vec<EventBatch>) {
         assert_eq!(self.shared.revision(), self.begin, "the revision has changed while an entry was applied");
+        let omitted = self.omitted.as_ref().map_or(0, |omitted| omitted.count);
+        assert_eq!(
+            self.events.len() + omitted,
+            self.changes as usize,
+            "each change has an event, or is reported as omitted"
+        );
 
         let revision = self.revision();
         self.shared.operations.add(&self.operations);

@@ -114,6 +114,7 @@ impl Numbers {
     }
 
     pub(super) fn set_head(&mut self, head: u32) {
+        debug_assert!(head < 1 << 23, "a head and the flag fit into three bytes");
         self.pack(head, self.is_deleted_in_place());
     }
 

@@ -74,7 +74,11 @@ impl Spans {
                 let unlisted = removed.unlisted.max(self.span_of(bound).unlisted);
                 self.regroup(chunks, bound, unlisted);
             }
-            None => self.span_of(bound).chunks -= 1,
+            None => {
+                let span = self.span_of(bound);
+                debug_assert!(span.chunks > 1, "a span keeps its first chunk");
+                span.chunks -= 1;
+            }
         }
     }
 
