@@ -63,12 +63,17 @@ impl Account {
 
     /// Records that the unread events of one Watch stream have changed from `before` to `now` bytes.
     pub fn record_unread_events(&self, before: usize, now: usize) {
+        assert!(
+            before <= self.unread_event_bytes.get(),
+            "a stream takes back only the unread events that it has recorded"
+        );
         self.excuse_silence();
         self.unread_event_bytes.update(|bytes| bytes + now - before);
     }
 
     /// Records that a request has begun or ceased to wait with a full stream window.
     pub fn record_pause(&self, is_paused: bool) {
+        assert!(is_paused || self.paused_streams.get() > 0, "only a pause that has begun ends");
         self.paused_streams.update(|count| if is_paused { count + 1 } else { count - 1 });
     }
 

@@ -98,3 +98,13 @@ pub const PROGRESS_PARTS: usize = 16;
 
 /// How long a write may queue in the log behind others: a fifth of what etcd logs as slow.
 pub const LOG_QUEUE_TIME: Duration = Duration::from_millis(20);
+
+// How the numbers depend on each other
+
+const _: () = {
+    assert!(MARGIN_PARTS < DANGER_PARTS, "calls stop growing before connections are closed");
+    assert!(SMALL_WRITE_BYTES.is_power_of_two(), "a small write ends where a size class begins");
+    assert!(SMALL_HOLDING_BYTES.is_power_of_two(), "a small holding ends where a size class begins");
+    assert!(SMALL_HOLDING_BYTES < LARGE_MESSAGE_BYTES_MIN, "a connection that never waits is never rejected as full");
+    assert!(CONNECTION_BYTES_MAX <= i32::MAX as usize, "HTTP/2's window covers all unread requests of a connection");
+};

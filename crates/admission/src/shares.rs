@@ -100,6 +100,21 @@ impl Shares {
         self.divide_for_connections(now);
         self.divide_for_index(now);
         self.database.set(database_share(now));
+        if now.used_bytes() > now.plan.ceiling() {
+            self.assert_no_share_grows(now);
+        }
+    }
+
+    /// Asserts that each share is at most its floor, or what is held already plus what gives way to it.
+    fn assert_no_share_grows(&self, now: &Situation) {
+        let Situation { plan, measured, call_bytes, .. } = *now;
+        let is_within = |share: &Figure, held_bytes: u64| share.get() <= held_bytes.max(plan.floor());
+        assert!(is_within(&self.calls, call_bytes), "calls do not grow above the ceiling");
+        assert!(is_within(&self.streams, measured.stream_bytes + call_bytes), "streams do not grow above the ceiling");
+        assert!(
+            is_within(&self.index, measured.store.index_bytes + now.yielding_bytes()),
+            "the index does not grow above the ceiling"
+        );
     }
 
     fn divide_for_calls(&self, now: &Situation) {

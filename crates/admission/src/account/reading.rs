@@ -84,6 +84,7 @@ impl Accounts {
 
     /// Lets the connections read again. Call this once the evicted ones have freed their memory.
     pub fn resume_reading(&self, eviction: Eviction) {
+        assert!(eviction.overruns >= self.reading.handled_overruns.get(), "the evictions of a thread end in order");
         self.reading.handled_overruns.set(eviction.overruns);
         self.wake_paused();
         self.ledger.budget.record_evicted(self.thread, eviction.overruns);

@@ -233,9 +233,12 @@ impl Budget {
 
     /// Ends the wait of a call that has taken its grant, or has given up.
     pub(crate) fn end_wait(&self, ticket: &Ticket) {
-        if let TicketState::Promised(class) = std::mem::replace(&mut *ticket.state.lock(), TicketState::Ended) {
+        let mut state = ticket.state.lock();
+        assert!(!matches!(*state, TicketState::Ended), "a wait ends once");
+        if let TicketState::Promised(class) = std::mem::replace(&mut *state, TicketState::Ended) {
             for count in self.counts_of_promise(ticket, class) {
-                count.fetch_sub(ticket.bytes, SeqCst);
+                let counted = count.fetch_sub(ticket.bytes, SeqCst);
+                assert!(counted >= ticket.bytes, "a promise stays counted until its wait ends");
             }
         }
     }
