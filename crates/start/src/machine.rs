@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use kvorum_base::clock::MemberTime;
 use kvorum_cluster::StartupDisk;
-use kvorum_cluster::repair::Replacement;
+use kvorum_cluster::repair::{Replacement, Stage};
 use kvorum_cluster::verdict::{self, Data, Disk, Evidence, Verdict};
 
 use self::first_start::FirstStart;
@@ -33,7 +33,7 @@ pub use self::first_start::evidence_of_plan;
 use self::known_peers::{KnownPeers, own_addresses_in};
 use crate::actions::{Action, Delivery, Event, Exit, Heard, Letter, Permit, Questions};
 use crate::changes::Change;
-use crate::reading::{Contents, Notes, Reading};
+use crate::reading::{Contents, Notes, Reading, Rebuild};
 use crate::recover_request::RecoverRequest;
 use crate::settings::Settings;
 
@@ -196,7 +196,7 @@ impl Start {
         }
     }
 
-    /// The invariants of the actions that run raft or move data. They hold whatever the files and the peers say.
+    /// The invariants of the actions that run raft, propose or move data. They hold whatever files and peers say.
     fn assert_allowed(&self, action: &Action) {
         let is_forced = self.settings.flags.is_forced;
         assert!(!(is_forced && self.may_force), "--force-new-cluster is both obeyed and undecided");
@@ -208,9 +208,34 @@ impl Start {
             Action::Run(permit) => {
                 assert!(matches!(self.effective_contents(), Contents::Sound(_)), "a restart needs sound data");
                 assert_eq!(*permit == Permit::Restart, !is_forced, "only a decision to force leads to a new cluster");
+                if let Permit::Recover(request) = permit {
+                    assert!(request.order.is_some(), "a request for a census changes no cluster");
+                }
             }
             Action::Change(Change::MoveDatabase(_)) => {
                 assert!(self.may_repair(), "only a member that repairs itself moves its database aside");
+                let contents = self.effective_contents();
+                let can_rebuild = matches!(contents, Contents::Damaged(damage) if damage.rebuild == Rebuild::Possible);
+                assert!(can_rebuild, "a database is moved aside only if it is damaged, and the log can rebuild it");
+            }
+            Action::Change(Change::MoveMember(_)) => {
+                let stage =
+                    self.notes.repair.as_ref().and_then(|note| note.pending.as_ref()).map(|pending| pending.stage);
+                assert_eq!(stage, Some(Stage::Moving), "the log is moved only after the member's removal is committed");
+            }
+            Action::Change(Change::Resume(_)) => {
+                assert!(
+                    matches!(self.effective_contents(), Contents::OlderCopy(_)),
+                    "only an older copy that is not superseded resumes"
+                );
+            }
+            Action::Plan => {
+                let is_first_start = *self.effective_contents() == Contents::Empty && self.pending().is_none();
+                assert!(is_first_start, "the flags make a plan only for an empty disk without a pending repair");
+            }
+            Action::Send(_) => {
+                let lacks_data = matches!(self.effective_contents(), Contents::Empty | Contents::Damaged(_));
+                assert!(lacks_data, "a member with usable data proposes nothing before it runs");
             }
             _ => {}
         }

@@ -140,6 +140,10 @@ impl Start {
     }
 
     pub(super) fn force(&mut self, now: MemberTime) -> Action {
+        assert!(!self.settings.flags.is_forced, "a start decides once to force a new cluster");
+        let has_new_flag = self.may_force && !self.notes.has_used_force_flag;
+        assert!(has_new_flag || self.obeyed.is_some(), "only a new flag or an order to recover forces a new cluster");
+
         self.may_force = false;
         self.settings.flags.is_forced = true;
         // The flag makes some files usable that were not.
