@@ -149,6 +149,10 @@ impl Census {
         let may_be_newer = |row: &CensusRow| matches!(row.fate, Fate::Running | Fate::Starting | Fate::Rejecting);
         let is_informed = census.own_log().is_some() && !census.rows.iter().any(may_be_newer);
         assert!(is_informed || census.veto.is_some(), "a survivor continues only if it knows every running log");
+
+        let mut logs = census.rows.iter().filter_map(|row| row.fate.usable_log());
+        let is_newest = census.own_log().is_some_and(|own| !logs.any(|other| own.is_older_than(other)));
+        assert!(is_newest || census.veto.is_some(), "only the survivor with the newest log continues");
         census
     }
 

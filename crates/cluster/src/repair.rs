@@ -277,6 +277,12 @@ pub fn next_step(local: &Local, survey: &Survey) -> Step {
 
     let joins = matches!(step, Ok(Step::Join { .. }));
     assert!(!joins || local.remains == Remains::Nothing, "a member joins only after its old files were moved aside");
+    if let Ok(Step::Propose(Proposal { change, .. })) = &step {
+        let subject = change.node_id.map(MemberId);
+        let is_removal = change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode;
+        let noted = pending.map(|(_, ids)| if is_removal { ids.old_id } else { ids.new_id });
+        assert_eq!(subject, noted, "a repair removes only the old id of its saved note, and adds only the new one");
+    }
 
     step.unwrap_or_else(|obstacle| match obstacle {
         Obstacle::NotListed

@@ -196,6 +196,7 @@ fn resume(
 
     let newer = |one: Position, other| if one.is_older_than(other) { other } else { one };
     let newest = standings().map(|standing| standing.last).fold(Position::default(), newer);
+    assert!(!newest.is_older_than(own.last), "the member's own log counts among those of the voters");
     for learner in cluster.members.iter().filter(|member| member.is_learner) {
         let standing = survey.witness(cluster.cluster_id, learner).and_then(|witness| witness.standing.as_ref());
         if standing.is_some_and(|standing| newest.is_older_than(standing.last)) {

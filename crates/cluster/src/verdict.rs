@@ -178,7 +178,23 @@ pub fn decide(evidence: &Evidence) -> Verdict {
         Verdict::Serve => assert!(!is_empty, "a member without data must found or join before it serves"),
         _ => {}
     }
+    match (&verdict, &evidence.flags.intent) {
+        (Verdict::Found, Intent::Found(founding)) => assert_may_found(evidence, founding),
+        (Verdict::Join { member_id, cluster }, _) => {
+            assert!(cluster.member(*member_id).is_some(), "a member joins only under an id that the cluster lists");
+        }
+        _ => {}
+    }
     verdict
+}
+
+/// Asserts that a new cluster cannot take the place of one whose data may still exist.
+fn assert_may_found(evidence: &Evidence, founding: &Founding) {
+    let has_answered = |url: &String| evidence.answers.get(url).is_some_and(|answer| *answer != Answer::Silent);
+    let have_all_answered = founding.others.iter().all(|other| other.peer_urls.iter().any(has_answered));
+    let may_skip_silent = !founding.waits_for_all && !evidence.has_met_cluster;
+    assert!(have_all_answered || may_skip_silent, "no cluster is founded while a founder is silent");
+    assert!(unabandoned_archive(evidence).is_none(), "no cluster is founded while the archive has its data");
 }
 
 /// The verdict for a member with an empty disk that is configured to join. `is_own` recognizes this member in a member
