@@ -180,7 +180,11 @@ fn check_header(message: &raftpb::Message) -> Result<MessageType, InvalidMessage
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let positions = [message.term, message.log_term, message.index, message.commit, message.reject_hint];
     let snapshot_positions = metadata.map_or([None; 2], |metadata| [metadata.index, metadata.term]);
-    if positions.iter().chain(&snapshot_positions).flatten().any(|position| *position > POSITION_MAX) {
+    let history_positions = message.history.as_ref().map_or([None; 5], |history| {
+        [history.skipped_to, history.commit_index, history.commit_term, history.last_index, history.last_term_index]
+    });
+    let all_positions = positions.iter().chain(&snapshot_positions).chain(&history_positions);
+    if all_positions.flatten().any(|position| *position > POSITION_MAX) {
         return Err(InvalidMessage::TooLarge(message.r#type()));
     }
 

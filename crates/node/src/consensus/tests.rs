@@ -590,6 +590,10 @@ fn messages_that_would_make_the_raft_crate_panic_are_refused() {
         raftpb::Message { term: None, ..message(Kind::MsgAppResp) },
         raftpb::Message { term: Some(u64::MAX), ..message(Kind::MsgTimeoutNow) },
         raftpb::Message { reject_hint: Some(u64::MAX), ..message(Kind::MsgAppResp) },
+        raftpb::Message {
+            history: Some(raftpb::History { skipped_to: Some(1 << 63), ..Default::default() }),
+            ..message(Kind::MsgHeartbeat)
+        },
         message(Kind::MsgSnap),
         raftpb::Message { snapshot: Some(leaving), ..message(Kind::MsgSnap) },
         raftpb::Message { r#type: Some(77), ..message(Kind::MsgApp) },
