@@ -130,6 +130,10 @@ pub(crate) fn check_range(shared: &SharedStore, request: &RangeRequest) -> Resul
 }
 
 pub(crate) fn check_put(shared: &SharedStore, request: &PutRequest) -> Result<(), EtcdError> {
+    // No member proposes such a put, but anybody at the peer port can. A record without a key could not be read.
+    if request.key.is_empty() {
+        return Err(EtcdError::EmptyKey);
+    }
     if request.lease != 0 && !shared.leases.read().contains(LeaseId(request.lease)) {
         return Err(EtcdError::LeaseNotFound);
     }

@@ -33,6 +33,21 @@ fn an_entry_that_cannot_be_applied_names_index_and_field() {
     assert_eq!(failure(attributes), (5, "cluster_member_attr_set"));
 }
 
+/// Such an entry would otherwise stop every member, and again at each start.
+#[test]
+fn a_logged_put_without_a_key_is_refused() {
+    let put = PutRequest { value: "v".into(), ..Default::default() };
+    let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put.clone())) }];
+    let txn = Some(TxnRequest { success, ..Default::default() });
+    let mut store = Harness::new(config(1 << 20), Commits::Eager);
+    for request in [
+        InternalRaftRequest { put: Some(put), ..Default::default() },
+        InternalRaftRequest { txn, ..Default::default() },
+    ] {
+        assert_eq!(store.apply(request).err(), Some(EtcdError::EmptyKey));
+    }
+}
+
 /// Members of etcd stop at such names, so their state cannot differ from ours. etcd accepts any shorter name.
 #[test]
 fn names_too_long_for_etcds_database_are_refused() {
