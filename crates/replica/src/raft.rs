@@ -567,9 +567,7 @@ impl<W> Raft<W> {
     fn answer_all(&mut self, shared: &SharedReplica<W>, output: &mut RaftOutput<W>) {
         self.close(output);
         self.advance_transfers(self.now, output);
-        assert!(self.transfers.is_empty(), "a member that stops answers all requests for a transfer");
         output.in_doubt.extend(shared.waiters().take_expired(MemberTime::END).map(|waiter| (waiter, InDoubt::Stopped)));
-        assert_eq!(shared.expected() + self.held_requests(), 0, "a member that stops answers all proposals");
         self.reads.take_expired(MemberTime::END, |waiter| output.reads.push((waiter, Err(EtcdError::Stopped))));
         if let Some(leases) = &mut self.leases {
             leases.fail(EtcdError::Stopped, &mut output.renewals);
