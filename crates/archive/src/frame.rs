@@ -101,7 +101,8 @@ pub(crate) fn pack(body: &[u8], cipher: Option<&dyn Cipher>) -> Result<Vec<u8>, 
     }
     // The encoder declares small blocks for a small body. Each reader clears a buffer of the declared size.
     let mut encoder = FrameEncoder::new(Vec::new());
-    encoder.write_all(body).expect("a vector takes every byte");
+    // Without the flush, a short frame would also declare its size, in 8 bytes that no reader of ours needs.
+    encoder.write_all(body).and_then(|()| encoder.flush()).expect("a vector takes every byte");
     let compressed = encoder.finish().expect("a vector takes every byte");
     match cipher {
         Some(cipher) => cipher.seal(&compressed).map_err(|reason| format!("cannot encrypt: {reason}")),
