@@ -121,8 +121,11 @@ pub const LONG_RANGES_PER_THREAD: usize = 4;
 /// hand-over between the threads.
 pub const FIRST_SLICES_PER_THREAD: usize = 64;
 
+/// The results of short reads at which a reader thread returns them. Nothing counts their memory until then.
+pub const SHORT_READS_BYTES_MAX: usize = 2 * RANGE_SLICE_BYTES;
+
 /// How long a reader thread keeps the results of short reads while it does further ones: about one read of a slow disk.
-pub const READ_BATCH_TIME_MAX: Duration = Duration::from_millis(1);
+pub const SHORT_READS_TIME_MAX: Duration = Duration::from_millis(1);
 
 /// Largest number of concurrent calls on one connection, even if `--max-concurrent-streams` is higher. Further calls
 /// are refused by HTTP/2, before our code handles them. etcd has no such limit by default, but each open stream costs

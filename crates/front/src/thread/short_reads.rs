@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::on_reader_pool;
-use crate::limits::{BACKEND_SLICE_BYTES, READ_BATCH_TIME_MAX, READER_THREADS_PER_WORKER};
+use crate::limits::{READER_THREADS_PER_WORKER, SHORT_READS_BYTES_MAX, SHORT_READS_TIME_MAX};
 use crate::transport::Status;
 
 /// Runs on a reader thread, and returns the size of its result.
@@ -73,7 +73,7 @@ fn read_batch(waiting: &Waiting) -> Vec<Delivery> {
         let (bytes, delivery) = read();
         deliveries.push(delivery);
         batch_bytes += bytes;
-        if batch_bytes >= BACKEND_SLICE_BYTES || began.elapsed() >= READ_BATCH_TIME_MAX {
+        if batch_bytes >= SHORT_READS_BYTES_MAX || began.elapsed() >= SHORT_READS_TIME_MAX {
             break;
         }
     }
@@ -92,9 +92,9 @@ mod tests {
 
     #[test]
     fn a_large_or_slow_read_ends_its_batch() {
-        let large: fn() -> usize = || BACKEND_SLICE_BYTES;
+        let large: fn() -> usize = || SHORT_READS_BYTES_MAX;
         let slow = || {
-            std::thread::sleep(READ_BATCH_TIME_MAX);
+            std::thread::sleep(SHORT_READS_TIME_MAX);
             0
         };
         let waiting = queue_of([large, slow, || 0]);
