@@ -78,11 +78,16 @@ fn other_tasks_run_between_the_streams_that_one_event_wakes() {
         settle().await;
 
         world.put("a", "1");
-        let mut at_once = Vec::new();
-        for _ in 0..100 {
-            tokio::task::yield_now().await;
-            at_once.push(served.take());
-        }
+        // In a task, because the test's own future does not wait in the thread's queue.
+        let other_call = tokio::task::spawn_local(async move {
+            let mut at_once = Vec::new();
+            for _ in 0..100 {
+                tokio::task::yield_now().await;
+                at_once.push(served.take());
+            }
+            at_once
+        });
+        let at_once = other_call.await.unwrap();
         assert_eq!(at_once.iter().sum::<usize>(), streams);
         assert!(at_once.iter().all(|served| *served <= 2 * WAKEUPS_PER_ROUND), "{at_once:?}");
     });
