@@ -69,13 +69,14 @@ impl WatchHub {
     ) -> Rc<Self> {
         config.progress_interval = config.progress_interval.max(PROGRESS_INTERVAL_MIN);
         let catch_up = Rc::new(CatchUpSignal::default());
+        let own_queue = Arc::clone(&queue);
         let outbox = Rc::new(OutboxShared {
             limits: config.limits.clone(),
             thread_bytes: Cell::new(0),
             thread_bytes_max: Cell::new(config.limits.thread_bytes),
             counters: Arc::clone(&queue.counters),
             catch_up: Rc::clone(&catch_up),
-            wakeups: Wakeups::new(Arc::clone(&queue)),
+            wakeups: Wakeups::new(move || own_queue.wake.notify_one()),
         });
         let state =
             HubState::new(config, header, permits, Arc::clone(&shared), Arc::clone(&queue), Rc::clone(&catch_up));

@@ -5,10 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::task::Waker;
-
-use super::publisher::ThreadQueue;
 
 /// So many streams take a few milliseconds, and their responses still share their connections' system calls.
 pub(super) const WAKEUPS_PER_ROUND: usize = 256;
@@ -17,12 +14,12 @@ pub(super) struct Wakeups {
     left_in_round: Cell<usize>,
     waiting: RefCell<VecDeque<Waker>>,
     /// Wakes the hub's task, which begins each round.
-    queue: Arc<ThreadQueue>,
+    wake_hub: Box<dyn Fn()>,
 }
 
 impl Wakeups {
-    pub(super) fn new(queue: Arc<ThreadQueue>) -> Self {
-        Self { left_in_round: Cell::new(WAKEUPS_PER_ROUND), waiting: RefCell::default(), queue }
+    pub(super) fn new(wake_hub: impl Fn() + 'static) -> Self {
+        Self { left_in_round: Cell::new(WAKEUPS_PER_ROUND), waiting: RefCell::default(), wake_hub: Box::new(wake_hub) }
     }
 
     /// Wakes a stream in this round if it has room, and otherwise in a later one.
@@ -34,7 +31,7 @@ impl Wakeups {
 
         let mut waiting = self.waiting.borrow_mut();
         if waiting.is_empty() {
-            self.queue.wake.notify_one();
+            (self.wake_hub)();
         }
         waiting.push_back(stream);
     }
