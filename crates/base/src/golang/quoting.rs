@@ -69,8 +69,8 @@ fn append_escape(text: &mut Vec<u8>, character: char) {
 /// Go's `IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
 #[inline]
 fn is_printable(character: char) -> bool {
-    /// One bit for each character of Unicode's first two planes, which hold the scripts in use and the emoji. The search
-    /// in Unicode's table would take most of the time of quoting, so each word is computed at its first use.
+    /// One bit for each character of Unicode's first two planes, which hold most scripts and the emoji. A search in
+    /// Unicode's table would take most of the time of quoting, so each word is computed at its first use.
     static PRINTABLE: [OnceLock<u64>; 0x2_0000 / 64] = [const { OnceLock::new() }; _];
 
     if character.is_ascii() {
