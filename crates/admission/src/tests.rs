@@ -607,6 +607,18 @@ fn after_an_overrun_each_thread_reads_again_once_it_has_evicted() {
 }
 
 #[test]
+fn calls_that_were_accepted_before_an_overrun_go_on_only_after_the_eviction() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let account = accounts.open(None);
+    let may_take = || account.until_may_take().now_or_never().is_some();
+    assert!(may_take());
+    measure(account.budget(), 0, 1, 241);
+    assert!(!may_take());
+    evict(&accounts);
+    assert!(may_take());
+}
+
+#[test]
 fn a_thread_that_reads_often_finds_an_overrun_by_itself() {
     let account = account();
     measure(account.budget(), 0, 0, 180);

@@ -432,6 +432,8 @@ fn receive_unary(
             }
             () = deadline_reached(call.deadline) => Some(Err(Status::deadline_exceeded())),
         };
+        respond.account().until_may_take().await;
+
         // As in etcd, the time until a request has arrived does not count: any client could otherwise fill the list of
         // the slowest requests.
         respond.add_to_record(|record| record.began = Instant::now());

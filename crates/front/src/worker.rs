@@ -44,7 +44,7 @@ pub fn start(
 
     hub.tasks().into_iter().for_each(|task| spawn(core, task));
     spawn(core, flush_batches(flush, Rc::clone(&kv)));
-    spawn(core, deliver_mail(Arc::clone(&core.mailboxes[worker]), Rc::clone(&kv)));
+    spawn(core, deliver_mail(Arc::clone(&core.mailboxes[worker]), Rc::clone(&kv), Rc::clone(accounts)));
     spawn(core, Rc::clone(accounts).serve());
     spawn(core, sweep(worker, Rc::clone(&kv), Rc::clone(&hub), Rc::clone(accounts)));
     spawn(core, evict_when_overrun(Rc::clone(&kv), Rc::clone(&hub), Rc::clone(accounts)));
@@ -78,7 +78,7 @@ async fn flush_batches(signal: Rc<FlushSignal>, kv: Rc<Kv>) {
 }
 
 /// Answers the writes that were applied, and then the reads that were confirmed.
-async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
+async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>, accounts: Rc<Accounts>) {
     loop {
         let mail = poll_fn(|context| mailbox.poll_take(context)).await;
         answer_writes(&kv, mail.replies);
@@ -88,6 +88,7 @@ async fn deliver_mail(mailbox: Arc<Mailbox>, kv: Rc<Kv>) {
         let mut answered: usize = 0;
         for (batch, confirmed) in mail.reads {
             for (read, waited) in kv.reads.take(batch) {
+                accounts.until_may_take().await;
                 kv.answer_read(read, waited, confirmed.map_err(Status::from));
                 answered += 1;
                 if answered.is_multiple_of(READ_BATCH_MAX) {

@@ -90,6 +90,12 @@ impl Accounts {
         self.ledger.budget.record_evicted(self.thread, eviction.overruns);
     }
 
+    /// Completes when calls that were accepted earlier may take more memory. Call this for each of many calls that go on
+    /// at once: the task that measures and evicts would otherwise run only after all of them.
+    pub fn until_may_take(&self) -> impl Future<Output = ()> {
+        poll_fn(|context| self.poll_may_take(context))
+    }
+
     /// Whether a call that has waited may take its grant. Thousands can get one at the same time, for memory that
     /// another thread has freed but the process still has.
     pub(super) fn poll_may_take(&self, context: &Context<'_>) -> Poll<()> {
@@ -103,6 +109,11 @@ impl Accounts {
 }
 
 impl Account {
+    /// See [`Accounts::until_may_take`].
+    pub fn until_may_take(&self) -> impl Future<Output = ()> {
+        self.all.until_may_take()
+    }
+
     /// Whether the connection may read from its socket.
     #[inline]
     pub fn poll_may_read(&self, context: &Context<'_>) -> Poll<()> {

@@ -91,6 +91,7 @@ impl Connection {
             _ => 100,
         };
         let (request, block) = self.receive(request_bytes).await?;
+        self.account.until_may_take().await;
 
         match call {
             Call::Put { bytes, growth } => self.put(bytes, growth, request, block).await,
