@@ -26,7 +26,7 @@ pub use thread::Accounts;
 
 use crate::budget::Budget;
 use crate::budget::grants::Holding;
-use crate::holdings::{Holdings, Pool, Purpose, call_bytes};
+use crate::holdings::{Holdings, Pool, Purpose, SizeClass, call_bytes};
 use crate::waiting_line::Caller;
 
 pub struct Account {
@@ -39,6 +39,7 @@ pub struct Account {
     pub stream_window: u32,
     held: [Cell<usize>; Purpose::COUNT],
     holdings: [Arc<Holding>; Pool::ALL.len()],
+    classes: [Classes; Pool::ALL.len()],
     /// The size of the unread watch events. It is not part of `held`, because connections share large values.
     unread_event_bytes: Cell<usize>,
     /// The requests that are not read because they wait for a grant.
@@ -46,6 +47,25 @@ pub struct Account {
     progress: Progress,
     /// Wakes the connection's task, which waits in [`Self::until_closed`].
     connection: RefCell<Waker>,
+}
+
+/// The size classes of what a connection holds of one pool.
+#[derive(Default)]
+struct Classes {
+    /// The class in which the connection's last grant was judged.
+    granted: Cell<SizeClass>,
+    /// The class whose total includes the holding.
+    counted: Cell<SizeClass>,
+}
+
+impl Classes {
+    /// A connection often holds a little more than it has asked for. It then stays in the class of its grant, which
+    /// would otherwise look empty however many connections got that grant.
+    #[inline]
+    fn for_holding(&self, bytes: usize) -> SizeClass {
+        let (own, granted) = (SizeClass::of(bytes), self.granted.get());
+        if own.0 == granted.0 + 1 { granted } else { own }
+    }
 }
 
 impl Drop for Account {

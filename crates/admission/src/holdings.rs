@@ -68,7 +68,7 @@ impl Pool {
 }
 
 /// The sizes above one power of two, up to and including the next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SizeClass(pub(crate) usize);
 
 impl SizeClass {

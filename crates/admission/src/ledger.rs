@@ -69,9 +69,10 @@ impl Ledger {
 
     /// Records that one connection's holding of a pool has changed.
     #[inline]
-    pub(crate) fn resize_holding(&self, pool: Pool, from: usize, to: usize) {
+    pub(crate) fn resize_holding(&self, pool: Pool, from: (SizeClass, usize), to: (SizeClass, usize)) {
         let counted = |bytes| if bytes > pool.small_holding_bytes() { bytes } else { 0 };
-        let (from, to) = (counted(from), counted(to));
+        let (from_class, from) = (from.0, counted(from.1));
+        let (to_class, to) = (to.0, counted(to.1));
         if from == to {
             return;
         }
@@ -80,11 +81,11 @@ impl Ledger {
         let resize = |SizeClass(class), from, to| {
             self.by_class[pool as usize][class].resize(from, to, &totals[class], self.block_bytes);
         };
-        if SizeClass::of(from) == SizeClass::of(to) {
-            resize(SizeClass::of(to), from, to);
+        if from_class == to_class {
+            resize(to_class, from, to);
         } else {
-            resize(SizeClass::of(to), 0, to);
-            resize(SizeClass::of(from), from, 0);
+            resize(to_class, 0, to);
+            resize(from_class, from, 0);
         }
     }
 

@@ -108,6 +108,13 @@ fn more_memory_refuses_no_burst_of_puts() {
     assert_eq!(run(mix).0, None);
 }
 
+/// Such a reply asks for less than a mebibyte, and then holds more.
+#[test]
+fn replies_that_outgrow_their_size_class_still_wait() {
+    let mix = Mix::plain(mix::Call::Get { bytes: 1_000_000 }, 300, 1);
+    assert_eq!(run(mix).0, None);
+}
+
 /// Each of these has broken an earlier form of the rules.
 #[test]
 #[ignore = "long"]

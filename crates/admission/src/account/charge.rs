@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use super::Account;
 use crate::budget::grants::Ticket;
-use crate::holdings::{Pool, Purpose};
+use crate::holdings::{Pool, Purpose, SizeClass};
 use crate::parameters::WAITING_CALL_BYTES;
 
 impl Account {
@@ -24,7 +24,20 @@ impl Account {
     #[inline]
     pub fn has_room(&self, pool: Pool, bytes: usize) -> bool {
         let is_cheaper_than_waiting = pool == Pool::Memory && bytes <= WAITING_CALL_BYTES;
-        is_cheaper_than_waiting || self.budget().has_room(pool, &self.holdings[pool as usize], bytes)
+        if is_cheaper_than_waiting {
+            return true;
+        }
+
+        let has_room = self.budget().has_room(pool, &self.holdings[pool as usize], bytes);
+        if has_room {
+            self.record_grant(pool, bytes);
+        }
+        has_room
+    }
+
+    #[inline]
+    fn record_grant(&self, pool: Pool, bytes: usize) {
+        self.classes[pool as usize].granted.set(SizeClass::of(pool.granted(self.held()) + bytes));
     }
 
     /// Takes `bytes` of a pool, at once or in the connection's turn.
@@ -77,6 +90,7 @@ impl Future for Grant {
 
         // The charge comes first, so that no other thread sees the bytes as free.
         let account = &wait.call.account;
+        account.record_grant(wait.ticket.pool, wait.ticket.bytes);
         let charge = account.charge(wait.ticket.pool.purpose(), wait.ticket.bytes);
         account.budget().end_wait(&wait.ticket);
         Poll::Ready(charge)
@@ -132,7 +146,11 @@ impl Charge {
         if let Some(pool) = self.purpose.pool() {
             let holding = pool.granted(account.held());
             account.holdings[pool as usize].charged_bytes.store(holding, Relaxed);
-            account.all.ledger.resize_holding(pool, holding + before - bytes, holding);
+
+            let classes = &account.classes[pool as usize];
+            let class = classes.for_holding(holding);
+            let from = (classes.counted.replace(class), holding + before - bytes);
+            account.all.ledger.resize_holding(pool, from, (class, holding));
         }
 
         // Memory that needs no grant takes the room of grants.

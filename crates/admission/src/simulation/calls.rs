@@ -20,6 +20,9 @@ const CONNECTION_WINDOW_BYTES: usize = 4 * MIB as usize;
 const PREFACE_BYTES: usize = 24;
 const SLICE_BYTES: usize = 64 * 1024;
 
+/// A reply asks for its length, but its connection then holds about this part more, as measured with TLS.
+const OVERHEAD_PARTS: usize = 11;
+
 /// How often a waiting connection tries again.
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -214,7 +217,9 @@ impl Connection {
         let mut slice = self.granted(self.account.grant(Pool::Memory, slice_bytes)).await;
         for _ in 0..bytes.div_ceil(slice_bytes).min(3) {
             slice.renew(slice_bytes).await;
-            let _block = self.member.process.allocate(self.thread, slice_bytes);
+            let buffer_bytes = slice_bytes + slice_bytes / OVERHEAD_PARTS;
+            slice.set(buffer_bytes);
+            let _block = self.member.process.allocate(self.thread, buffer_bytes);
             if self.is_stalled {
                 pending::<()>().await;
             }
