@@ -90,8 +90,8 @@ impl Accounts {
         self.ledger.budget.record_evicted(self.thread, eviction.overruns);
     }
 
-    /// Completes when calls that were accepted earlier may take more memory. Call this for each of many calls that go on
-    /// at once: the task that measures and evicts would otherwise run only after all of them.
+    /// Completes when calls that were accepted earlier may take more memory. Call this for each of many calls that go
+    /// on at once: the task that measures and evicts would otherwise run only after all of them.
     pub fn until_may_take(&self) -> impl Future<Output = ()> {
         poll_fn(|context| self.poll_may_take(context))
     }
