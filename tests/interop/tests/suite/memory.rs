@@ -178,9 +178,11 @@ async fn the_smallest_voter_stops_writes_until_it_gets_more_memory() {
     // The large values take next to no memory of the index, so deleting them would not help.
     let log = || cluster.members[1].log();
     until_value("the member has looked for prefixes", log, |log| log.contains("largest-prefixes")).await;
-    for said in [why(), log(), cluster.client(1).status().await.errors.join("\n")] {
-        // The list of the slowest requests rightly names such a put if it was slow.
-        assert!(!said.replace("Put key:\"/large-values/", "").contains("/large-values/"), "{said}");
+    // The output of `why` ends with the slowest requests, which rightly include a slow put of such a value.
+    let mut diagnosis = why();
+    diagnosis.truncate(diagnosis.find("Slowest requests of the last minutes:").unwrap_or(diagnosis.len()));
+    for said in [diagnosis, log(), cluster.client(1).status().await.errors.join("\n")] {
+        assert!(!said.contains("/large-values/"), "{said}");
     }
 
     set_limit(&cluster.members[1], 2 * LIMIT_MIB);
