@@ -3,7 +3,7 @@
 //! [`BoltFile`] reads a file, [`BoltWriter`] writes a new one in a single pass, and [`snapshot`] handles the checksum
 //! at a snapshot's end and the output of `snapshot status`. All of them use bounded memory and plain reads and writes:
 //! a file is never mapped or loaded completely. Nothing in a file is trusted: anything invalid is an error that names
-//! file and page. A file is never changed in place. `docs/formats.md` shows the bytes.
+//! file and page. A file is never changed in place. The module `format` has the layout of the pages.
 
 mod backend;
 mod error;

@@ -14,7 +14,7 @@
 //! - [`file`](mod@file): a small file system trait, which tests and the simulator replace. LMDB bypasses it.
 //!
 //! This crate knows nothing about consensus or the meaning of an entry, starts no thread, and never guesses: any failed
-//! read or write is an error that names the file. `docs/formats.md` shows the bytes.
+//! read or write is an error that names the file. `docs/formats.md` describes the files.
 
 pub mod bolt;
 pub mod database_file;

@@ -7,7 +7,7 @@
 //! - 3: a member's writes to its log, then a power loss.
 //!
 //! For every log, whatever its contents: reading it changes nothing. Opening it changes nothing either, except that a
-//! torn tail is cut off and so is what follows a clean end, as described in `docs/formats.md`. A refused log stays
+//! torn tail is cut off and so is what follows a clean end, as described in `wal/scan.rs`. A refused log stays
 //! unchanged. An opened log is valid, has the same contents when it is opened again, and can be appended to. Of a log
 //! that was damaged or lost power, either nothing or the first part of what was written is read; that part includes all
 //! that was synced, or all entries before the damage.
@@ -112,7 +112,7 @@ fn composed(input: &mut Input<'_>) -> SimulatedFileSystem {
     disk
 }
 
-/// Encodes a record independently of the log's own encoder, as described in `docs/formats.md`.
+/// Encodes a record independently of the log's own encoder, as `crates/disk/src/wal/record.rs` shows it.
 fn push(segment: &mut Vec<u8>, chain: &mut u32, kind: u8, data: &[u8]) {
     *chain = crc32c::crc32c_append(*chain, data);
     let data = (kind != 4 && !data.is_empty()).then(|| data.to_vec().into());

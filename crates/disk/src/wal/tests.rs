@@ -118,7 +118,8 @@ fn records_match_etcds_bytes() {
     assert!(holds(b"\x1a\x0c\x08\0\x10\x02\x18\x03\x22\x04data"));
 }
 
-/// Compares every kind of record with the bytes shown in docs/formats.md.
+/// Compares every kind of record in docs/formats.md with its bytes: crc, metadata, the empty first snapshot, an entry,
+/// its state, a snapshot, and the state whose commit index covers that snapshot.
 #[test]
 fn records_match_the_documented_bytes() {
     let disk = SimulatedFileSystem::new();
