@@ -64,8 +64,7 @@ impl Session {
     /// # Errors
     /// The errors of granting a lease.
     pub async fn new(client: &Client, ttl_seconds: i64) -> Result<Self> {
-        let session = Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session).await?;
-        Ok(Self { has_older_lease: false, ..session })
+        Self::start(client, client.lease().hold(ttl_seconds), LeaseOwner::Session, false).await
     }
 
     /// Continues with an existing lease, for example after a restart. Like any session, this session revokes the lease
@@ -85,7 +84,7 @@ impl Session {
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
     pub async fn from_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
-        Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Session).await
+        Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Session, true).await
     }
 
     /// Starts a session on a lease that the caller owns. The session renews the lease while it exists, and never
@@ -118,7 +117,7 @@ impl Session {
     /// # Errors
     /// [`crate::EtcdError::LeaseNotFound`] if the lease has ended, and the errors common to all calls.
     pub async fn on_lease(client: &Client, lease: impl Into<LeaseId>) -> Result<Self> {
-        Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Caller).await
+        Self::start(client, client.lease().hold_existing(lease), LeaseOwner::Caller, true).await
     }
 
     /// States that all earlier processes on the session's lease have ended, so that this session continues with their
@@ -158,13 +157,13 @@ impl Session {
         Ok(())
     }
 
-    async fn start(client: &Client, hold: Hold, lease_owner: LeaseOwner) -> Result<Self> {
+    async fn start(client: &Client, hold: Hold, lease_owner: LeaseOwner, has_older_lease: bool) -> Result<Self> {
         let guard = match lease_owner {
             LeaseOwner::Session => hold.revoke_on_drop().await?,
             LeaseOwner::Caller => hold.await?,
         };
         let keepers = Keepers::new(&guard, lease_owner);
-        Ok(Self { client: client.clone(), guard, keepers, has_older_lease: true })
+        Ok(Self { client: client.clone(), guard, keepers, has_older_lease })
     }
 
     pub(super) fn keepers(&self) -> &Keepers {
