@@ -10,8 +10,6 @@ use bytes::Bytes;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{Request, StatusCode};
-use kvorum_base::repeats::RepeatLimit;
-use kvorum_net::ACCEPT_PAUSE;
 use kvorum_net::bodies::Bodies;
 use kvorum_net::bursts;
 use kvorum_net::grpc::CallHeaders;
@@ -23,8 +21,7 @@ use kvorum_net::protocol::{self, Protocol};
 use kvorum_net::stream::Stream;
 use kvorum_net::tls::IncomingTls;
 use tokio::io::AsyncBufReadExt as _;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::net::TcpStream;
 
 use crate::grpc::{Reply, Requests};
 use crate::limits::{
@@ -59,28 +56,7 @@ pub struct Port {
     pub clients: AtomicUsize,
 }
 
-/// Accepts connections as long as the process runs. While `connections` has no permits, new ones wait.
-pub async fn accept(listener: TcpListener, port: Arc<Port>, connections: Arc<Semaphore>) {
-    let failure_logs = RepeatLimit::per_minute(1);
-    while let Ok(permit) = Arc::clone(&connections).acquire_owned().await {
-        match listener.accept().await {
-            Ok((socket, _)) => {
-                let port = Arc::clone(&port);
-                tokio::spawn(async move {
-                    serve(socket, &port).await;
-                    drop(permit);
-                });
-            }
-            Err(error) => {
-                failure_logs
-                    .report(|repeated| tracing::warn!(%error, repeated, "cannot accept a connection; trying again"));
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
-
-async fn serve(socket: TcpStream, port: &Arc<Port>) {
+pub async fn serve(socket: TcpStream, port: Arc<Port>) {
     if set_client_options(&socket, port.keepalive.timeout).is_err() {
         return;
     }
@@ -104,7 +80,7 @@ async fn serve(socket: TcpStream, port: &Arc<Port>) {
         },
     };
     match &port.services {
-        Some(services) if is_http2 => serve_http2(stream, port, services).await,
+        Some(services) if is_http2 => serve_http2(stream, &port, services).await,
         _ => pages::serve(stream, &port.pages, port.tls.is_some(), port.has_profiles).await,
     }
 }
@@ -130,7 +106,7 @@ enum End {
     TooManyPings,
 }
 
-async fn serve_http2(stream: Stream, port: &Arc<Port>, services: &Arc<Services>) {
+async fn serve_http2(stream: Stream, port: &Port, services: &Arc<Services>) {
     let socket = Socket::new(stream, port.keepalive.gap_min);
     let handshake = bursts::server_builder()
         .initial_window_size(STREAM_WINDOW_BYTES)

@@ -13,8 +13,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kvorum_base::golang::{duration_text, io_error_text};
-use kvorum_base::repeats::RepeatLimit;
-use kvorum_net::ACCEPT_PAUSE;
 use kvorum_net::listener::set_client_options;
 use kvorum_net::lookup;
 use parking_lot::Mutex;
@@ -27,6 +25,7 @@ use crate::discovery::Server;
 use crate::limits::{
     GATEWAY_DIAL_TIME, GATEWAY_PROBE_INTERVAL, GATEWAY_ROUNDS_BEFORE_MOVE, GATEWAY_UNKNOWN_PROBE_INTERVAL,
 };
+use crate::ports::accept;
 
 /// The retry interval that stands for zero.
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(300);
@@ -101,27 +100,10 @@ impl Gateway {
         if self.remotes.len() > 1 {
             tokio::spawn(Arc::clone(&self).keep_probing());
         }
-        let failure_logs = RepeatLimit::per_minute(1);
-        while let Ok(permit) = Arc::clone(&connections).acquire_owned().await {
-            match listener.accept().await {
-                Ok((client, _)) => {
-                    let gateway = Arc::clone(&self);
-                    tokio::spawn(async move {
-                        gateway.serve(client).await;
-                        drop(permit);
-                    });
-                }
-                Err(error) => {
-                    failure_logs.report(
-                        |repeated| tracing::warn!(%error, repeated, "cannot accept a connection; trying again"),
-                    );
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
+        accept(listener, connections, |client| Arc::clone(&self).serve(client)).await;
     }
 
-    async fn serve(&self, mut client: TcpStream) {
+    async fn serve(self: Arc<Self>, mut client: TcpStream) {
         while let Some(remote) = self.pick() {
             match remote.connect().await {
                 Ok(mut member) => {

@@ -16,7 +16,7 @@ use kvorum_net::tls::{Checks, IncomingTls, OutgoingTls, SetupError, TlsOptions, 
 use tokio::sync::Semaphore;
 
 use crate::cluster::{Proxies, Registration};
-use crate::connection::{PAGE_PROTOCOLS, PROTOCOLS, Port, accept};
+use crate::connection::{PAGE_PROTOCOLS, PROTOCOLS, Port, serve};
 use crate::flags::{self, list, optional};
 use crate::ineffective;
 use crate::kv::Kv;
@@ -24,7 +24,7 @@ use crate::lease::KeepAlives;
 use crate::metrics::Metrics;
 use crate::ownership::Ownership;
 use crate::pages::Pages;
-use crate::ports::{connections_max, listen};
+use crate::ports::{accept, connections_max, listen};
 use crate::services::Services;
 use crate::upstream::{Caller, Upstream};
 use crate::watch::Feeds;
@@ -102,10 +102,12 @@ pub async fn run(parsed: &Parsed, start_log: fn(bool), announce: fn()) -> anyhow
     let connections = Arc::new(Semaphore::new(connections_max(1)));
     let checks = if serves_calls { CLIENT_CHECKS } else { Checks { protocols: PAGE_PROTOCOLS, ..CLIENT_CHECKS } };
     let clients = port(parsed, &pages, incoming(options.clone(), checks)?, serves_calls.then(|| Arc::new(services)));
-    let serving = tokio::spawn(accept(listener, clients, Arc::clone(&connections)));
+    let serving =
+        tokio::spawn(accept(listener, Arc::clone(&connections), move |socket| serve(socket, Arc::clone(&clients))));
     if let Some((url, listener)) = metrics_listener(parsed).await? {
         let options = options.filter(|_| url.scheme() == Scheme::Https);
-        tokio::spawn(accept(listener, port(parsed, &pages, incoming(options, METRICS_CHECKS)?, None), connections));
+        let metrics = port(parsed, &pages, incoming(options, METRICS_CHECKS)?, None);
+        tokio::spawn(accept(listener, connections, move |socket| serve(socket, Arc::clone(&metrics))));
         tracing::info!("gRPC proxy server metrics URL serving");
     }
     tracing::info!(address, "started gRPC proxy");
