@@ -11,7 +11,8 @@ ARG KVORUM_GIT_SHA
 ARG SOURCE_DATE_EPOCH
 WORKDIR /kvorum
 COPY . .
-RUN cargo xtask dist && \
+RUN apt-get update && apt-get install --yes jq && \
+    cargo xtask dist && \
     mkdir /layout /image && \
     tar -xf target/packages/kvorum-*-image-*.tar -C /layout && \
     tar -xzf "/layout/$(grep -o 'blobs[^"]*' /layout/manifest.json | sed -n 2p)" -C /image

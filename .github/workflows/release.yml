@@ -37,12 +37,23 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: .ci/run --full
 
+  # On Debian, from which the images get their shell and their certificate authorities.
   build:
     needs: check
     runs-on: ubuntu-24.04
+    container: rust:1-bookworm
     steps:
       - uses: actions/checkout@v4
-      - run: sudo apt-get update -q && sudo apt-get install -qy gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - run: micromamba create -qy -c conda-forge -p /opt/helm kubernetes-helm=4.2.0 && ln -s /opt/helm/bin/helm /usr/local/bin
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: |
+          dpkg --add-architecture arm64
+          sed -i 's/^Types: deb$/& deb-src/' /etc/apt/sources.list.d/debian.sources
+          apt-get update -q && apt-get install -qy gcc-aarch64-linux-gnu jq libc6-dev-arm64-cross qemu-user
       - run: rustup target add aarch64-unknown-linux-gnu
       - run: rustup toolchain install --profile minimal "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
       - run: cargo xtask package

@@ -4,7 +4,6 @@
 mod demo;
 mod greeting;
 mod heap;
-mod image_shell;
 mod restart;
 mod signals;
 mod systemd;
@@ -96,7 +95,6 @@ fn run_command() -> ExitCode {
         .collect();
     kvorum_net::dns::look_up_without_libraries();
     match arguments.split_first() {
-        _ if image_shell::is_requested() => return image_shell::run(&arguments),
         Some((first, [])) if first == manual::REQUEST => return print(&manual_page()),
         Some((first, rest)) if first == "demo-cluster" => {
             huge_pages::allow();

@@ -13,7 +13,6 @@ mod compare_clients;
 mod conformance;
 #[cfg(feature = "codegen")]
 mod descriptors;
-#[cfg(feature = "dist")]
 mod dist;
 mod harness;
 mod installation;
@@ -128,7 +127,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs a command that needs the feature of its name, in a build of xtask that has it.
-#[cfg(not(all(feature = "codegen", feature = "conformance", feature = "dist")))]
+#[cfg(not(all(feature = "codegen", feature = "conformance")))]
 fn run_with_feature(command: &str, arguments: &[&str]) -> Result<(), String> {
     // Without the other features: `conformance` needs the code that `codegen` generates.
     let mut run = cargo::cargo(&["run", "--quiet", "--package=xtask", "--no-default-features"]);
@@ -155,12 +154,5 @@ mod codegen {
 mod conformance {
     pub fn run(arguments: &[&str]) -> Result<(), String> {
         crate::run_with_feature("conformance", arguments)
-    }
-}
-
-#[cfg(not(feature = "dist"))]
-mod dist {
-    pub fn run(arguments: &[&str]) -> Result<(), String> {
-        crate::run_with_feature("dist", arguments)
     }
 }

@@ -1,152 +1,168 @@
 //! Packs small files that pretend to be programs, and reads the packages with the tools that users have.
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kvorum_testkit::tools;
+use kvorum_testkit::{Folder, tools};
 use serde_json::Value;
 
-use super::linked::Library;
-use super::programs::Program;
-use super::*;
+use crate::cargo::{clean_command, workspace_root};
 
-fn release() -> Release {
-    let program = |name, etcd_name, completions| Program {
-        name,
-        etcd_name,
-        binary: format!("#!/bin/sh\necho {name}\n").into_bytes(),
-        manual: format!(".TH {name} 1\n"),
-        completions,
-    };
-    let library = Library {
-        name: "bytes".to_owned(),
-        version: "1.0.0".to_owned(),
-        licence: "MIT".to_owned(),
-        checksum: Some("ab".repeat(32)),
-        texts: [("LICENSE".to_owned(), "Copyright".to_owned())].into(),
-    };
-    Release {
-        version: "1.2.3".to_owned(),
-        architecture: "x86_64".to_owned(),
-        time: 1_700_000_000,
-        revision: "0123abcde".to_owned(),
-        programs: vec![
-            program("kvorum", "etcd", Vec::new()),
-            program("kvorumctl", "etcdctl", vec![("bash", "complete".to_owned())]),
-        ],
-        licences: linked::licences(std::slice::from_ref(&library)).expect("there is a licence"),
-        bill_of_materials: linked::bill_of_materials(&[library], "1.2.3", 1_700_000_000),
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const PROGRAM: &str = "#!/bin/sh\necho \"$@\"\n";
+
+struct Packages {
+    folder: PathBuf,
+    _target: Folder,
+}
+
+impl Packages {
+    /// `None` if the test is skipped.
+    fn make(umask: &str) -> Option<Self> {
+        tools::or_skip(["apt-get", "dpkg-deb", "jq"].into_iter().try_for_each(|name| tools::program(name).map(drop)))?;
+        let target = Folder::new();
+        for name in ["kvorum", "kvorumctl", "kvorumutl"] {
+            fs::write(target.join(name), PROGRAM).expect("the folder is writable");
+            fs::set_permissions(target.join(name), fs::Permissions::from_mode(0o700)).expect("the file is ours");
+        }
+
+        let mut make = clean_command("sh");
+        make.args(["-c", r#"umask "$0" && exec "$1" --programs "$CARGO_TARGET_DIR""#, umask]);
+        make.arg(workspace_root().join("packaging/make")).env("CARGO_TARGET_DIR", &*target);
+        make.env("SOURCE_DATE_EPOCH", "1700000000").env("KVORUM_GIT_SHA", "0123abcde");
+        tools::run(&mut make).expect("the packages are made");
+        Some(Self { folder: target.join("packages"), _target: target })
+    }
+
+    /// The output of a script that runs in the folder of the packages.
+    fn run(&self, script: &str) -> String {
+        tools::run(Command::new("sh").current_dir(&self.folder).args(["-ec", script])).expect(script)
+    }
+
+    fn json(&self, path: impl AsRef<Path>) -> Value {
+        serde_json::from_slice(&fs::read(self.folder.join(path)).expect("the file exists")).expect("JSON")
+    }
+
+    /// The path of the blob that a descriptor refers to. Checks its hash and size.
+    fn follow(&self, descriptor: &Value) -> String {
+        let hash = descriptor["digest"].as_str().and_then(|digest| digest.strip_prefix("sha256:")).expect("a hash");
+        let path = format!("blobs/sha256/{hash}");
+        assert!(self.run(&format!("sha256sum {path}")).starts_with(hash));
+        assert_eq!(descriptor["size"], fs::metadata(self.folder.join(&path)).expect("the blob exists").len());
+        path
+    }
+
+    /// Unpacks the images' files into `root`.
+    fn unpack_image(&self) {
+        self.run("tar -xf kvorum-*-image-*.tar");
+        let layer = &self.json("manifest.json")[0]["Layers"][0];
+        self.run(&format!("mkdir root && tar -xzf {layer} -C root"));
     }
 }
 
-/// Writes the packages to a folder.
-fn packed(folder: &Path) -> Vec<(String, Vec<u8>)> {
-    let packages = packages(&release()).expect("packing fake programs succeeds");
-    write(&folder.join("packages"), &packages).expect("the folder is writable");
-    packages
-}
+#[test]
+#[ignore = "needs apt and jq"]
+fn the_same_commit_gives_the_same_bytes() {
+    let (Some(first), Some(second)) = (Packages::make("022"), Packages::make("077")) else { return };
+    assert_eq!(first.run("cat SHA256SUMS"), second.run("cat SHA256SUMS"));
 
-fn run(folder: &Path, program: &Path, arguments: &[&str]) -> String {
-    tools::run(Command::new(program).current_dir(folder.join("packages")).args(arguments)).expect("the tool succeeds")
+    let architecture = first.run("dpkg --print-architecture");
+    let expected = "kvorum-V-image-A.tar: OK\nkvorum-V-linux-A.tar.gz: OK\nkvorum_V_A.deb: OK\n";
+    assert_eq!(
+        first.run("sha256sum --check SHA256SUMS"),
+        expected.replace('A', architecture.trim()).replace('V', VERSION)
+    );
 }
 
 #[test]
-fn the_same_release_gives_the_same_bytes() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let first = packed(folder.path());
-    assert!(first == packed(folder.path()));
-    let names: Vec<&str> = first.iter().map(|(name, _)| name.as_str()).collect();
-    assert_eq!(names, ["kvorum-1.2.3-linux-amd64.tar.gz", "kvorum-1.2.3-image-amd64.tar", "kvorum_1.2.3_amd64.deb"]);
-}
-
-#[test]
-#[ignore = "needs tar and sha256sum"]
-fn tar_and_sha256sum_read_the_archive() {
-    let Some(tar) = tools::or_skip(tools::program("tar")) else { return };
-    let Some(sha256sum) = tools::or_skip(tools::program("sha256sum")) else { return };
-    let folder = tempfile::tempdir().expect("a folder");
-    packed(folder.path());
-    assert!(run(folder.path(), &sha256sum, &["--check", "SHA256SUMS"]).matches(": OK").count() == 3);
-    let archive = "kvorum-1.2.3-linux-amd64.tar.gz";
-    let listed = run(folder.path(), &tar, &["--utc", "--numeric-owner", "-tvzf", archive]);
+#[ignore = "needs apt and jq"]
+fn the_archive_has_programs_checksums_and_the_linked_libraries() {
+    let Some(packages) = Packages::make("022") else { return };
+    let listed = packages.run("tar --utc --numeric-owner -tvzf kvorum-*.tar.gz");
     let program = listed.lines().find(|line| line.ends_with("/kvorum")).expect("the archive contains the server");
     assert!(program.starts_with("-rwxr-xr-x 0/0 ") && program.contains("2023-11-14 22:13"), "{program}");
-    run(folder.path(), &tar, &["-xzf", archive]);
-    let unpacked = folder.path().join("packages/kvorum-1.2.3-linux-amd64");
-    let sums = tools::run(Command::new(sha256sum).current_dir(&unpacked).args(["--check", "SHA256SUMS"]));
-    assert!(sums.is_ok_and(|sums| sums.contains("kvorumctl: OK") && sums.contains("completions/kvorumctl.bash: OK")));
+
+    packages.run("mkdir unpacked && tar -xzf kvorum-*.tar.gz --strip-components=1 -C unpacked");
+    let sums = packages.run("cd unpacked && sha256sum --check SHA256SUMS");
+    assert!(sums.contains("kvorumctl: OK") && sums.contains("completions/kvorumctl.bash: OK"), "{sums}");
+
+    let bill = packages.json("unpacked/kvorum.cdx.json");
+    let licences = packages.run("cat unpacked/LICENSES-OF-LIBRARIES.txt");
+    let find = |name: &str| bill["components"].as_array().expect("a list").iter().find(|found| found["name"] == name);
+    for name in ["glibc", "h2", "lmdb-master-sys"] {
+        let version = find(name).and_then(|library| library["version"].as_str()).expect(name);
+        assert!(licences.contains(&format!("\n{name} {version} (")), "{name} has no licence text");
+    }
+    assert_eq!(find("h2").and_then(|library| library["hashes"][0]["content"].as_str()).map(str::len), Some(64));
+    for name in ["kvorum-store", "syn", "tonic"] {
+        assert_eq!(find(name), None);
+    }
 }
 
 #[test]
-#[ignore = "needs dpkg"]
+#[ignore = "needs apt and jq"]
 fn dpkg_reads_the_debian_package() {
-    let Some(dpkg_deb) = tools::or_skip(tools::program("dpkg-deb")) else { return };
-    let folder = tempfile::tempdir().expect("a folder");
-    packed(folder.path());
-    let package = "kvorum_1.2.3_amd64.deb";
-    let fields = run(folder.path(), &dpkg_deb, &["--field", package, "Package", "Version", "Architecture"]);
-    assert_eq!(fields, "Package: kvorum\nVersion: 1.2.3\nArchitecture: amd64\n");
-    run(folder.path(), &dpkg_deb, &["--extract", package, "root"]);
-    run(folder.path(), &dpkg_deb, &["--control", package, "control"]);
-    let root = folder.path().join("packages/root");
-    assert_eq!(fs::read(root.join("usr/bin/kvorum")).expect("the server"), release().programs[0].binary);
-    let configuration = fs::read_to_string(folder.path().join("packages/control/conffiles")).expect("a list");
-    assert!(configuration.lines().all(|path| root.join(&path[1..]).is_file()), "{configuration}");
+    let Some(packages) = Packages::make("022") else { return };
+    let architecture = packages.run("dpkg --print-architecture");
+    let fields = packages.run("dpkg-deb --field kvorum_*.deb Package Version Architecture");
+    assert_eq!(fields, format!("Package: kvorum\nVersion: {VERSION}\nArchitecture: {architecture}"));
+
+    packages.run("dpkg-deb --raw-extract kvorum_*.deb root");
+    assert_eq!(packages.run("cat root/usr/bin/kvorum"), PROGRAM);
+    assert_eq!(packages.run("ls root$(cat root/DEBIAN/conffiles)"), "root/etc/default/kvorum\n");
 }
 
 /// Follows the references that container engines follow, and checks the hash of everything on the way.
 #[test]
+#[ignore = "needs apt and jq"]
 fn both_formats_of_the_image_lead_to_the_same_files() {
-    let packages = packages(&release()).expect("packing succeeds");
-    let blobs = entries(&packages[1].1);
-    let blob = |path: &str| &blobs.iter().find(|(name, _)| name == path).expect("a file that is referred to exists").1;
-    let json = |path: &str| serde_json::from_slice::<Value>(blob(path)).expect("JSON");
-    let follow = |description: &Value| {
-        let hash = description["digest"].as_str().and_then(|digest| digest.strip_prefix("sha256:")).expect("a hash");
-        let path = format!("blobs/sha256/{hash}");
-        assert_eq!(
-            (sha256(blob(&path)).as_str(), Some(blob(&path).len() as u64)),
-            (hash, description["size"].as_u64())
-        );
-        path
-    };
-    let index = json("index.json");
-    let for_docker = json("manifest.json");
-    let variants = [("1.2.3", "65532:65532"), ("1.2.3-root", "0:0"), ("1.2.3-bitnami", "1001:0")];
-    for (number, (tag, user)) in variants.into_iter().enumerate() {
+    let Some(packages) = Packages::make("022") else { return };
+    packages.unpack_image();
+    let (index, for_docker) = (packages.json("index.json"), packages.json("manifest.json"));
+    for (number, (suffix, user)) in [("", "65532:65532"), ("-root", "0:0"), ("-bitnami", "1001:0")].iter().enumerate() {
         let reference = &index["manifests"][number];
-        assert_eq!(reference["annotations"]["org.opencontainers.image.ref.name"], tag);
-        let manifest = json(&follow(reference));
-        let configuration = follow(&manifest["config"]);
-        let layer = follow(&manifest["layers"][0]);
-        assert_eq!(for_docker[number]["RepoTags"][0], format!("kvorum:{tag}"));
-        assert_eq!(
-            (&for_docker[number]["Config"], &for_docker[number]["Layers"][0]),
-            (&configuration.clone().into(), &layer.clone().into())
-        );
-        assert_eq!(json(&configuration)["config"]["User"], user);
-        assert_eq!(json(&configuration)["config"]["Env"][1], "_KVORUM_IMAGE_ROOT=/");
-        let mut files = Vec::new();
-        std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(blob(&layer).as_slice()), &mut files)
-            .expect("gzip");
-        assert_eq!(json(&configuration)["rootfs"]["diff_ids"][0], format!("sha256:{}", sha256(&files)));
-        let names: Vec<String> = entries(&files).into_iter().map(|(name, _)| name).collect();
-        let of_etcd = ["usr/local/bin/etcd", "usr/local/bin/etcdctl", "var/lib/etcd/", "tmp/", "etc/passwd"];
-        for name in of_etcd.into_iter().chain(["bitnami/etcd/data/", "opt/bitnami/etcd/bin/etcdctl", "bin/sh"]) {
-            assert!(names.iter().any(|found| found == name), "{name}: {names:?}");
+        assert_eq!(reference["annotations"]["org.opencontainers.image.ref.name"], format!("{VERSION}{suffix}"));
+        let manifest = packages.json(packages.follow(reference));
+        let (configuration, layer) = (packages.follow(&manifest["config"]), packages.follow(&manifest["layers"][0]));
+        assert_eq!(for_docker[number]["RepoTags"][0], format!("kvorum:{VERSION}{suffix}"));
+        assert_eq!(for_docker[number]["Config"], configuration);
+        assert_eq!(for_docker[number]["Layers"][0], layer);
+
+        let configuration = packages.json(configuration);
+        assert_eq!(configuration["config"]["User"], *user);
+        assert_eq!(configuration["config"]["Env"][1], "_KVORUM_IMAGE_ROOT=/");
+        let hash = packages.run(&format!("gunzip <{layer} | sha256sum"));
+        assert_eq!(configuration["rootfs"]["diff_ids"][0], format!("sha256:{}", &hash[..64]));
+
+        let listed = packages.run(&format!("tar --numeric-owner -tvzf {layer} | awk '{{ print $1, $2, $6 }}'"));
+        for entry in [
+            "lrwxrwxrwx 0/0 usr/local/bin/etcd",
+            "lrwxrwxrwx 0/0 usr/local/bin/etcdctl",
+            "lrwxrwxrwx 0/0 opt/bitnami/etcd/bin/etcdctl",
+            "drwxrwx--- 0/65532 var/lib/etcd/",
+            "drwxrwxr-x 65532/0 bitnami/etcd/data/",
+            "drwxrwxrwt 0/0 tmp/",
+            "-rw-r--r-- 0/0 etc/passwd",
+        ] {
+            assert!(listed.lines().any(|line| line == entry), "{entry}:\n{listed}");
         }
     }
 }
 
-fn entries(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
-    let mut archive = tar::Archive::new(archive);
-    let entries = archive.entries().expect("a tar archive");
-    let read = |entry: std::io::Result<tar::Entry<'_, &[u8]>>| {
-        let mut entry = entry.expect("an entry");
-        let mut bytes = Vec::new();
-        std::io::Read::read_to_end(&mut entry, &mut bytes).expect("its content");
-        (entry.path().expect("a path").display().to_string(), bytes)
-    };
-    entries.map(read).collect()
+#[test]
+#[ignore = "needs apt and jq"]
+fn the_image_has_a_shell_for_probes_and_says_where_its_source_is() {
+    let Some(packages) = Packages::make("022") else { return };
+    packages.unpack_image();
+    let probe = r#"PATH=root/bin:root/usr/local/bin root/bin/sh -ec 'etcdctl "$(echo is) healthy" | grep healthy'"#;
+    assert_eq!(packages.run(probe), "is healthy\n");
+    assert!(!packages.run("readelf --program-headers root/bin/sh").contains("INTERP"), "the shell needs libraries");
+
+    let bill = packages.json("root/usr/share/doc/kvorum/kvorum.cdx.json");
+    let shell = bill["components"].as_array().and_then(|all| all.iter().find(|found| found["name"] == "busybox"));
+    let version = shell.and_then(|shell| shell["version"].as_str()).expect("scanners learn of the shell");
+    assert!(packages.run("cat root/usr/share/doc/busybox-static/README.source").contains(version));
+    assert!(packages.run("cat root/usr/share/common-licenses/GPL-2").contains("GNU GENERAL PUBLIC LICENSE"));
 }
