@@ -54,7 +54,8 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
             .run(options.seed, combinations);
     }
     if let Some(mixes) = options.memory_search {
-        return search::memory::run(&options.programs[0].path, options.seed, mixes);
+        let path = |name| options.programs.iter().find(|program| program.name == name).map(|program| &*program.path);
+        return search::memory::run(path("kvorum").expect("--kvorum is needed"), path("etcd"), options.seed, mixes);
     }
     if let Some(floods) = options.floods {
         let (etcd, kvorum) = (&options.programs[0].path, &options.programs[1].path);

@@ -1,8 +1,7 @@
 //! `kvorum-bench compare --memory-search N`: looks for mixes of loads that get a member killed in a small control
 //! group, that are refused, or that make the calls of a quiet client fail.
 //!
-//! A seed gives a cluster, its keys, its [`Conditions`], and [`MIXES_PER_SEED`] mixes. The last mix deletes everything,
-//! and the members are then killed and restarted in the same memory. At last, many users of one role log in.
+//! Each seed gives a [`Scenario`].
 
 mod calls;
 mod conditions;
@@ -10,6 +9,7 @@ mod control_group;
 mod fan_out;
 pub mod floods;
 mod loads;
+mod scenario;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +19,6 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use kvorum_api::etcdserverpb as pb;
-use kvorum_base::random::Random;
 use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::process::{Cluster, Program};
 use kvorum_testkit::{Client, usage};
@@ -27,14 +26,12 @@ use rustix::process::Signal;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use self::calls::{pick, unless_full, watch_many_times};
-use self::conditions::Conditions;
+use self::calls::{unless_full, watch_many_times};
 use self::control_group::ControlGroup;
 use self::loads::{Keys, Load};
+use self::scenario::{MIXES_PER_SEED, Mix, Scenario};
 use crate::histogram::Histogram;
 use crate::load::runtime;
-
-const MIXES_PER_SEED: usize = 5;
 
 const FLAGS: [&str; 2] = ["--max-txn-ops=1000", "--bcrypt-cost=4"];
 
@@ -44,15 +41,30 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// How many watches the quiet client keeps open. They take more memory than one client of a flood does.
 const QUIET_WATCHES: usize = 300;
 
-/// Runs at least `mixes` random combinations of loads against `server`. Fails if the member mishandles one.
-pub fn run(server: &Path, first_seed: u64, mixes: usize) -> Result<(), String> {
+/// Runs at least `mixes` random combinations of loads against `kvorum`. Fails if a member ends, or mishandles a mix.
+///
+/// With `etcd`, a mishandled mix counts only if etcd serves it with the same keys in the same memory.
+pub fn run(kvorum: &Path, etcd: Option<&Path>, first_seed: u64, mixes: usize) -> Result<(), String> {
     let seeds = mixes.div_ceil(MIXES_PER_SEED);
-    let mut found = 0;
+    let (mut found, mut shared) = (0, 0);
     for seed in (first_seed..).take(seeds) {
-        found += runtime()?.block_on(try_seed(server, seed))?;
+        let mut scenario = Scenario::draw(seed);
+        println!("seed {seed}: {scenario}");
+        let own = runtime()?.block_on(try_scenario(Server::Kvorum(kvorum), &mut scenario))?;
+
+        let mut of_etcd = Failures::default();
+        if let (Some(etcd), Some(last)) = (etcd, own.mixes.last()) {
+            println!("seed {seed} on etcd:");
+            scenario.mixes.truncate(last + 1);
+            of_etcd = runtime()?.block_on(try_scenario(Server::Etcd(etcd), &mut scenario))?;
+        }
+
+        let shared_count = own.mixes.iter().filter(|mix| of_etcd.include(**mix)).count();
+        found += own.mixes.len() - shared_count + usize::from(own.lost_member_in.is_some());
+        shared += shared_count;
     }
 
-    let summary = format!("{found} findings in {seeds} seeds");
+    let summary = format!("{found} findings in {seeds} seeds, and {shared} that etcd has too");
     if found > 0 {
         return Err(summary);
     }
@@ -60,69 +72,98 @@ pub fn run(server: &Path, first_seed: u64, mixes: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the number of findings.
-async fn try_seed(server: &Path, seed: u64) -> Result<usize, String> {
-    let random = &mut Random::new(seed);
-    let mut limits = vec![pick(random, &[256, 256, 256, 512])];
-    if random.chance(400) {
-        limits.extend([(); 2].map(|()| pick(random, &[256, 512, 1024])));
-    }
-    let keys = Keys::draw(random);
-    let conditions = Conditions::draw(seed);
-    println!("seed {seed}: members with {limits:?} MiB, {keys:?}, {conditions:?}");
+#[derive(Clone, Copy)]
+pub enum Server<'a> {
+    Kvorum(&'a Path),
+    Etcd(&'a Path),
+}
 
-    let groups = limits.iter().enumerate().map(|(number, limit)| ControlGroup::new(number, *limit));
+/// The places of the mixes in which something went wrong.
+#[derive(Default)]
+struct Failures {
+    /// A client got an error.
+    mixes: Vec<usize>,
+    /// A member ended, so that no further mix ran.
+    lost_member_in: Option<usize>,
+}
+
+impl Failures {
+    fn include(&self, mix: usize) -> bool {
+        self.mixes.contains(&mix) || self.lost_member_in.is_some_and(|lost_in| lost_in <= mix)
+    }
+}
+
+/// Runs a scenario on a new cluster. Afterwards, each filling of the scenario is limited to what it has added.
+async fn try_scenario(server: Server<'_>, scenario: &mut Scenario) -> Result<Failures, String> {
+    let (Server::Kvorum(path) | Server::Etcd(path)) = server;
+    let Scenario { limits_mib, keys, conditions, mixes } = scenario;
+    let groups = limits_mib.iter().enumerate().map(|(number, limit)| ControlGroup::new(number, *limit));
     let groups = groups.collect::<Result<Vec<_>, _>>()?;
-    let program = Program::new("m", server);
-    let mut cluster = Cluster::prepare_all(&vec![&program; limits.len()], Vec::new());
-    let routes = conditions.apply(&mut cluster.members, &FLAGS.map(str::to_owned))?;
+    let program = Program::new("m", path);
+    let mut cluster = Cluster::prepare_all(&vec![&program; groups.len()], Vec::new());
+    let routes = conditions.apply(server, &mut cluster.members, &FLAGS.map(str::to_owned))?;
     groups.iter().zip(&mut cluster.members).for_each(|(group, member)| group.confine(member, server));
     cluster.start_together()?;
 
-    // The first filling leaves some room, so that the following writes are not all refused.
-    let mut mixes = vec![vec![Load::Fill { percent: pick(random, &[10, 50, 85, 95]) }]];
-    mixes.extend((2..MIXES_PER_SEED).map(|_| Vec::from_iter((0..random.between(1, 3)).map(|_| Load::draw(random)))));
-    mixes[MIXES_PER_SEED - 2].push(Load::Fill { percent: 200 });
-    mixes.push(vec![Load::DeleteAll { watchers: pick(random, &[0, 1, 50]) }, Load::draw(random)]);
-
-    let mut found = 0;
-    for mix in mixes {
-        let placed = Vec::from_iter(mix.into_iter().map(|load| (load, random.below(limits.len() as u64) as usize)));
-        let paused = if random.chance(300) { idle_follower(&cluster, &placed).await } else { None };
-        if let Some(paused) = paused {
-            println!("  member {paused} is paused");
-            cluster.members[paused].signal(Signal::STOP);
-        }
-        found += try_mix(&cluster, &routes.urls, keys, &placed).await.findings;
-        if let Some(paused) = paused {
-            cluster.members[paused].signal(Signal::CONT);
-            if cluster.members[paused].is_running() {
-                let catch_up = [(Load::CatchUp { member: paused }, placed[0].1)];
-                found += try_mix(&cluster, &routes.urls, keys, &catch_up).await.findings;
+    let mut failures = Failures::default();
+    for (place, mix) in mixes.iter_mut().enumerate() {
+        let findings = match mix {
+            Mix::Loads { loads, pauses_follower } => {
+                try_loads(&mut cluster, &routes.urls, *keys, loads, *pauses_follower).await
             }
+            Mix::Restart => try_restart(&mut cluster, &routes.urls, *keys).await,
+            Mix::Users(users) => try_users(&cluster, *users).await,
+        };
+        if findings > 0 {
+            failures.mixes.push(place);
         }
-
         if has_lost_member(&mut cluster) {
-            return Ok(found + 1);
+            failures.lost_member_in = Some(place);
+            break;
         }
     }
+    Ok(failures)
+}
 
+/// Returns the number of findings, as the next two functions do.
+async fn try_loads(
+    cluster: &mut Cluster,
+    routes: &[String],
+    keys: Keys,
+    loads: &mut [(Load, usize)],
+    pauses_follower: bool,
+) -> usize {
+    let paused = if pauses_follower { idle_follower(cluster, loads).await } else { None };
+    let Some(paused) = paused else { return try_mix(cluster, routes, keys, loads).await.findings };
+
+    println!("  member {paused} is paused");
+    cluster.members[paused].signal(Signal::STOP);
+    let mut findings = try_mix(cluster, routes, keys, loads).await.findings;
+    cluster.members[paused].signal(Signal::CONT);
+    if cluster.members[paused].is_running() {
+        findings +=
+            try_mix(cluster, routes, keys, &mut [(Load::CatchUp { member: paused }, loads[0].1)]).await.findings;
+    }
+    findings
+}
+
+async fn try_restart(cluster: &mut Cluster, routes: &[String], keys: Keys) -> usize {
     cluster.members.iter_mut().for_each(|member| member.kill());
     if let Err(error) = cluster.start_together() {
         println!("  FINDING: no restart: {}", error.lines().next().unwrap_or_default());
-        return Ok(found + 1);
+        return 1;
     }
-    found += try_mix(&cluster, &routes.urls, keys, &[(Load::Recover, 0)]).await.findings;
+    try_mix(cluster, routes, keys, &mut [(Load::Recover, 0)]).await.findings
+}
 
-    // Authentication would shut out the other loads and the quiet client.
-    let users = if random.chance(50) { 50_000 } else { 1_000 };
+async fn try_users(cluster: &Cluster, users: usize) -> usize {
     let began = Instant::now();
-    if let Err(status) = fan_out::serve_users_of_one_role(cluster.members[0].url(), users).await {
-        println!("  FINDING: {users} users of one role got {:?}", status.message());
-        found += 1;
-    }
+    let served = fan_out::serve_users_of_one_role(cluster.members[0].url(), users).await;
     println!("  {users} users of one role: {:.0?}", began.elapsed());
-    Ok(found + usize::from(has_lost_member(&mut cluster)))
+    let Err(status) = served else { return 0 };
+    println!("  FINDING: {users} users of one role got {:?}", status.message());
+    print_last_warnings(cluster);
+    1
 }
 
 fn has_lost_member(cluster: &mut Cluster) -> bool {
@@ -145,22 +186,24 @@ struct Outcome {
 }
 
 /// Runs loads, each at its member, beside a quiet client. `routes` has the URL at which clients reach each member.
-async fn try_mix(cluster: &Cluster, routes: &[String], keys: Keys, mix: &[(Load, usize)]) -> Outcome {
+async fn try_mix(cluster: &Cluster, routes: &[String], keys: Keys, mix: &mut [(Load, usize)]) -> Outcome {
     let began = Instant::now();
     let urls = cluster.urls();
     let is_over = Arc::new(AtomicBool::new(false));
     let (is_connected, connected) = oneshot::channel();
+    let (quiet_url, title) = (routes[mix[0].1].clone(), format!("{mix:?}"));
     let loads = async {
         connected.await.ok();
         // A filling is no flood, and would only take longer from far away.
         let urls_of = |load: &Load| if matches!(load, Load::Fill { .. }) { &urls[..] } else { routes };
-        let results = join_all(mix.iter().map(|(load, member)| load.run(urls_of(load), *member, keys))).await;
+        let run = async |(load, member): &mut (Load, usize)| load.run(urls_of(load), *member, keys).await;
+        let results = join_all(mix.iter_mut().map(run)).await;
         is_over.store(true, Ordering::Relaxed);
         results
     };
 
     // The quiet client has its own thread, so that the load generators do not add to its latency.
-    let quiet = call_quietly(routes[mix[0].1].clone(), is_connected, Arc::clone(&is_over));
+    let quiet = call_quietly(quiet_url, is_connected, Arc::clone(&is_over));
     let quiet = tokio::task::spawn_blocking(|| runtime().map_err(Status::internal)?.block_on(quiet));
 
     let mut peaks = vec![0; urls.len()];
@@ -174,7 +217,7 @@ async fn try_mix(cluster: &Cluster, routes: &[String], keys: Keys, mix: &[(Load,
     };
 
     let (results, quiet, ()) = tokio::join!(loads, quiet, measuring);
-    println!("  {mix:?}: {:.0?}, up to {peaks:?} MiB", began.elapsed());
+    println!("  {title}: {:.0?}, up to {peaks:?} MiB", began.elapsed());
     let quiet = quiet.expect("no panic");
     let quiet_latencies = quiet.as_ref().ok().copied();
     if let Some([read, write]) = quiet_latencies {

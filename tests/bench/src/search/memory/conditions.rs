@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+use super::Server;
 use super::calls::pick;
 use crate::tls::{self, Authority};
 
@@ -45,14 +46,17 @@ impl Conditions {
     }
 
     /// Sets the flags of members that have not started yet, and starts the way on which clients reach them.
-    pub fn apply(self, members: &mut [Member], flags: &[String]) -> Result<Routes, String> {
+    pub fn apply(self, server: Server<'_>, members: &mut [Member], flags: &[String]) -> Result<Routes, String> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let mut routes = Routes { urls: Vec::new(), runtime: Some(runtime.map_err(|error| error.to_string())?) };
         let authority = Authority::new();
         let connector = self.has_tls.then(|| authority.connector()).transpose()?;
 
         for member in members {
-            let mut flags = [flags, &[format!("--connection-threads={}", self.threads)]].concat();
+            let mut flags = flags.to_vec();
+            if let Server::Kvorum(_) = server {
+                flags.push(format!("--connection-threads={}", self.threads));
+            }
             let mut address = member.url().trim_start_matches("http://").to_owned();
             if self.has_tls {
                 address = free_address().to_string();

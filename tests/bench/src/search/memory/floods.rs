@@ -11,7 +11,7 @@ use kvorum_testkit::process::{Cluster, Program};
 
 use super::control_group::ControlGroup;
 use super::loads::{Keys, Load};
-use super::{FLAGS, try_mix};
+use super::{FLAGS, Server, try_mix};
 use crate::load::runtime;
 
 const LIMIT_MIB: u64 = 256;
@@ -63,11 +63,11 @@ async fn quiet_latencies(
 ) -> Result<Option<[Duration; 2]>, String> {
     let group = limit_mib.map(|limit_mib| ControlGroup::new(0, limit_mib)).transpose()?;
     let mut cluster = Cluster::prepare_all(&[&Program::new("m", server)], FLAGS.map(str::to_owned).into());
-    group.iter().for_each(|group| group.confine(&mut cluster.members[0], server));
+    group.iter().for_each(|group| group.confine(&mut cluster.members[0], Server::Kvorum(server)));
     cluster.start_together()?;
 
     let urls = cluster.urls();
-    let stored = Load::Store { bytes: STORED_BYTES }.run(&urls, 0, keys).await;
+    let stored = Load::Fill { percent: 0, bytes_max: Some(STORED_BYTES) }.run(&urls, 0, keys).await;
     stored.map_err(|status| format!("cannot store the keys: {}", status.message()))?;
-    Ok(try_mix(&cluster, &urls, keys, &[(flood, 0)]).await.quiet_latencies)
+    Ok(try_mix(&cluster, &urls, keys, &mut [(flood, 0)]).await.quiet_latencies)
 }

@@ -34,13 +34,11 @@ impl Keys {
 
 #[derive(Clone, Copy, Debug)]
 pub enum Load {
-    /// Adds keys until they are refused, or some member's index has reached this share of its limit.
+    /// Adds keys until they are refused, some member's index has reached this share of its limit, or about so many bytes
+    /// of keys and values are added. A run sets `bytes_max` to what it has added, so that etcd can get the same keys.
     Fill {
         percent: u32,
-    },
-    /// Adds about so many bytes of keys and values.
-    Store {
-        bytes: usize,
+        bytes_max: Option<usize>,
     },
     Puts {
         connections: usize,
@@ -127,16 +125,20 @@ impl Load {
         }
     }
 
-    pub async fn run(self, urls: &[String], member: usize, keys: Keys) -> Result<(), Status> {
+    pub async fn run(&mut self, urls: &[String], member: usize, keys: Keys) -> Result<(), Status> {
         let url = &urls[member];
         let client = Client::new(url);
         let all_keys = pb::RangeRequest { range_end: "l".into(), ..key_range("k") };
-        let result = match self {
-            Self::Fill { percent } => {
-                let is_enough = |_| percent <= 100 && urls.iter().any(|url| index_percent(url) >= Some(percent.into()));
+        let result = match *self {
+            Self::Fill { percent, ref mut bytes_max } => {
+                let wanted_bytes = bytes_max.replace(0);
+                let is_enough = |added_bytes| {
+                    *bytes_max = Some(added_bytes);
+                    let is_filled = |url: &String| index_percent(url) >= Some(percent.into());
+                    wanted_bytes.map_or_else(|| percent <= 100 && urls.iter().any(is_filled), |max| added_bytes >= max)
+                };
                 fill(&client, keys, percent, is_enough).await
             }
-            Self::Store { bytes } => fill(&client, keys, 0, |added_bytes| added_bytes >= bytes).await,
             Self::Puts { connections, calls, bytes } => {
                 let clients = Vec::from_iter((0..connections).map(|_| Client::new(url)));
                 let request = put("overwritten", vec![b'v'; bytes]);
@@ -193,7 +195,12 @@ fn index_percent(url: &str) -> Option<f64> {
 }
 
 /// Adds keys until `is_enough` accepts the number of added bytes. Each `series` has other keys.
-async fn fill(client: &Client, keys: Keys, series: u32, is_enough: impl Fn(usize) -> bool) -> Result<(), Status> {
+async fn fill(
+    client: &Client,
+    keys: Keys,
+    series: u32,
+    mut is_enough: impl FnMut(usize) -> bool,
+) -> Result<(), Status> {
     client.try_put(put("large", vec![b'v'; 1_000_000])).await?;
     client.try_put(put("quiet", vec![b'v'; 30_000])).await?;
     client.try_put(put("small", vec![b'v'; 3_000])).await?;
