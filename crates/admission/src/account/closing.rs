@@ -100,7 +100,9 @@ impl Accounts {
         let held = holders.iter().map(|holder| holder.evictable_bytes()).sum::<usize>() + connection_bytes;
 
         // A thread's connections do not pay for those of another thread, nor for a program that embeds the member.
-        let spared = budget.plan().spared() as usize / budget.threads();
+        let floor = budget.plan().floor() as usize;
+        let calls_within_floor = if budget.call_bytes() <= floor { self.bytes() } else { 0 };
+        let spared = calls_within_floor + floor / 2 / budget.threads();
         let mut excess = (budget.excess_bytes() / budget.threads()).min(held.saturating_sub(spared));
         for (closed_count, holder) in holders.iter().enumerate() {
             let is_ordinary = matches!(holder.eviction_rank(), (false, bytes, _) if bytes == CONNECTION_BYTES as usize);
