@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_admission::Purpose;
+use kvorum_admission::parameters::SMALL_HOLDING_BYTES;
 use kvorum_api::{Code, EtcdError};
 use kvorum_member::core::{Core, Lifecycle};
 use kvorum_telemetry::activity::Load;
@@ -48,7 +49,8 @@ impl<'a> ServerStream<'a> {
 
     /// As [`Self::send`], for a message whose last `shared_bytes` many streams send. Those exist once in this thread.
     pub async fn send_shared(&mut self, frame: Bytes, shared_bytes: usize) -> Result<(), StreamAborted> {
-        let Some(account) = self.stream.account().filter(|_| shared_bytes > PRIVATE_BYTES_MAX) else {
+        // A shorter message fits into one HTTP/2 frame, which some clients need.
+        let Some(account) = self.stream.account().filter(|_| shared_bytes > SMALL_HOLDING_BYTES) else {
             return self.send(frame).await;
         };
         let (head, rest) = frame.split_at(frame.len() - shared_bytes);
@@ -56,7 +58,7 @@ impl<'a> ServerStream<'a> {
         drop(frame);
 
         // Each stalled client must hold enough to be closed when calls wait for the block's memory.
-        let _own = account.charge(Purpose::Transfer, PRIVATE_BYTES_MAX);
+        let _own = account.charge(Purpose::Transfer, shared_bytes.min(PRIVATE_BYTES_MAX));
         let rest = share.bytes().clone();
         self.count_and_send(head.len() + rest.len(), async |stream| stream.send_with_head(head, rest).await).await
     }

@@ -17,7 +17,7 @@ use slab::Slab;
 /// client holds enough to be closed when calls wait for the blocks' memory.
 const BLOCK_BYTES_MAX: usize = 2 * SMALL_HOLDING_BYTES;
 
-/// A message up to this length is not shared.
+/// A JSON message up to this length is not shared.
 pub const PRIVATE_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
 
 thread_local! {
