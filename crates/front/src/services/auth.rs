@@ -15,6 +15,7 @@ use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Authenticator, Signer, passwords};
 use kvorum_member::core::Core;
 use kvorum_member::diagnosis::{grant_refusal, may_be_mixed};
+use kvorum_member::space;
 use kvorum_store::{AUTH_NAME_BYTES_MAX, Applied, Reply, Token, TokenChange};
 
 use crate::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};
@@ -63,9 +64,8 @@ pub async fn answer(
     };
 
     check_names(&request)?;
-    if matches!(method, M::UserAdd | M::UserGrantRole | M::RoleAdd | M::RoleGrantPermission)
-        && core.quota().is_auth_full()
-    {
+    let grows = matches!(method, M::UserAdd | M::UserGrantRole | M::RoleAdd | M::RoleGrantPermission);
+    if grows && core.quota().is_auth_full() && !space::make_room(core, 1).await && core.quota().is_auth_full() {
         return Err(EtcdError::NoSpace.into());
     }
     if matches!(method, M::UserAdd | M::UserChangePassword) {
