@@ -83,6 +83,49 @@ async fn a_large_value_reaches_hundreds_of_observers_of_an_election() {
 }
 
 #[tokio::test]
+async fn observers_share_a_value_of_medium_size_even_without_a_memory_limit() {
+    const OBSERVERS: usize = 3_000;
+    const VALUE_BYTES: usize = 60_000;
+    let member = Member::start(&tools::server_under_test(), &FLAGS).expect("the member starts");
+    let peak = Peak::of(&member);
+    member.client().put("election/leader", vec![7; VALUE_BYTES]).await;
+
+    // The client reads nothing, and its windows take only the beginning of the value.
+    let endpoint = Endpoint::from_shared(member.url().to_owned()).expect("a URL");
+    let channel = endpoint.initial_stream_window_size(100).connect_lazy();
+    let mut client = v3electionpb::election_client::ElectionClient::new(channel);
+    let mut observers = Vec::new();
+    for _ in 0..OBSERVERS {
+        let request = v3electionpb::LeaderRequest { name: "election".into() };
+        observers.push(client.observe(request).await.expect("a stream"));
+    }
+
+    let begun_bytes = || http::metric(member.url(), "etcd_network_client_grpc_sent_bytes_total");
+    until_value("all have their response", begun_bytes, |bytes| *bytes > Some((OBSERVERS * VALUE_BYTES) as f64)).await;
+    peak.check();
+}
+
+#[tokio::test]
+async fn clients_that_create_watchers_faster_than_the_member_answers_stay_connected() {
+    const CREATIONS: usize = 10_000;
+    let Some((member, peak)) = start() else { return };
+
+    // An empty range is rejected, so only the requests take memory.
+    let (key, range_end) = (vec![b'z'; 400].into(), "a".into());
+    let create = creation(pb::WatchCreateRequest { key, range_end, ..Default::default() });
+    let create_all = async |channel| {
+        let creations = tokio_stream::iter(std::iter::repeat_n(create.clone(), CREATIONS));
+        let responses = pb::watch_client::WatchClient::new(channel).watch(creations).await;
+        let mut responses = responses.expect("a stream").into_inner();
+        for _ in 0..CREATIONS {
+            assert!(responses.message().await.expect("no error").expect("no end").canceled);
+        }
+    };
+    join_all((0..40).map(|_| create_all(connect(&member)))).await;
+    peak.check();
+}
+
+#[tokio::test]
 async fn waiting_candidates_keep_no_copy_of_the_leaders_value() {
     const CANDIDATES: usize = 300;
     let Some((member, peak)) = start() else { return };
@@ -149,6 +192,23 @@ async fn roles_are_rejected_before_they_fill_the_memory_and_can_be_deleted_then(
         client.auth().role_delete(pb::AuthRoleDeleteRequest { role: number.to_string() }).await.expect("it exists");
     }
     until("roles fit again", async || add_role(&client, "next".to_owned(), MEGABYTE).await).await;
+    peak.check();
+}
+
+/// A compaction keeps the deletions of its own revision.
+#[tokio::test]
+async fn roles_get_the_memory_of_keys_that_were_deleted_and_compacted() {
+    let Some((member, peak)) = start() else { return };
+    let client = member.client();
+    for batch in 0..120 {
+        client.kv().txn(long_keys(batch)).await.expect("there is room");
+    }
+    client.compact(delete_all(&client).await, true).await.expect("a compaction");
+    client.put("next", "1").await;
+
+    for number in 0..70 {
+        add_role(&client, number.to_string(), MEGABYTE / 10).await.expect("the deleted keys give way");
+    }
     peak.check();
 }
 
