@@ -1,6 +1,6 @@
 //! Two programs that use the cluster through all its endpoints: one with Go's `clientv3`, in
 //! `tests/clients/go/cmd/availability`, and one with our client, in `library`. Both do the same, with their libraries'
-//! defaults, and report [`Observation`]s. A second Go program can work through the gRPC proxy.
+//! defaults, and report [`Observation`]s. Two more Go programs, a busy and a quiet one, can each work through a gRPC proxy.
 
 mod library;
 
@@ -31,6 +31,10 @@ const GET_INTERVAL: Duration = Duration::from_millis(200);
 const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The pause between a quiet program's calls of each kind. Its proxy's floors for tickets get old, and each passing fault
+/// still meets a call.
+const QUIET_INTERVAL: Duration = Duration::from_millis(2_500);
+
 /// The pause before a watch, a lease or a lock is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -43,10 +47,10 @@ const LEASE_TTL_SECONDS: i64 = 10;
 
 /// The running programs. Dropping this value ends them.
 pub struct Clients {
-    /// In the order of [`super::cost::CLIENTS`], and then that of the program behind the proxy.
+    /// In the order of [`super::cost::CLIENTS`], and then those of the programs behind proxies.
     journals: Vec<Arc<Journal>>,
     go_programs: Vec<GoProgram>,
-    _proxy: Option<Proxy>,
+    _proxies: Vec<Proxy>,
     /// Runs only our client, so that health checks do not delay its calls.
     _runtime: Runtime,
 }
@@ -78,14 +82,19 @@ impl Clients {
         drop(inside);
         let mut go_programs = vec![GoProgram::start(go, create("go-library.log")?, &journals[0])?];
 
-        let proxy = setup.has_proxy.then(|| start_proxy(operator, &urls)).transpose()?;
-        if let Some(proxy) = &proxy {
-            let journal = Journal::new(create("proxied-client.log")?);
-            let go = go_command(&setup.go_client, "proxied", proxy.address());
-            go_programs.push(GoProgram::start(go, create("proxied-library.log")?, &journal)?);
+        let mut proxies = Vec::new();
+        for (name, is_quiet) in [("proxied", false), ("quiet", true)].into_iter().filter(|_| setup.has_proxy) {
+            let proxy = start_proxy(operator, &urls, name)?;
+            let journal = Journal::new(create(&format!("{name}-client.log"))?);
+            let mut go = go_command(&setup.go_client, name, proxy.address());
+            if is_quiet {
+                go.args(["put", "get", "login"].map(|flag| format!("-{flag}={QUIET_INTERVAL:?}")));
+            }
+            go_programs.push(GoProgram::start(go, create(&format!("{name}-library.log"))?, &journal)?);
             journals.push(journal);
+            proxies.push(proxy);
         }
-        Ok(Clients { journals, go_programs, _proxy: proxy, _runtime: runtime })
+        Ok(Clients { journals, go_programs, _proxies: proxies, _runtime: runtime })
     }
 
     /// Whether all programs hold their leases and locks, and have lost nothing for [`STEADY_TIME`].
@@ -115,7 +124,8 @@ impl Clients {
         }
         let losses = |journal: &Arc<Journal>| Losses::of(&journal.observations(), period.clone());
         let clients = [losses(&self.journals[0]), losses(&self.journals[1])];
-        Ok(Cost { clients, behind_proxy: self.journals.get(2).map(losses), ..Cost::default() })
+        let behind_proxy = self.journals[2..].iter().map(losses).collect();
+        Ok(Cost { clients, behind_proxy, ..Cost::default() })
     }
 }
 
@@ -144,13 +154,13 @@ impl Drop for GoProgram {
 }
 
 /// Starts a gRPC proxy. Its certificate names no user, so that its clients' calls run as their own.
-fn start_proxy(operator: &Operator, urls: &[String]) -> Result<Proxy, String> {
+fn start_proxy(operator: &Operator, urls: &[String], name: &str) -> Result<Proxy, String> {
     let issued = operator.authority.issue(CertificateSpec::default());
     let folder = operator.client_file("");
     let flags = [
         format!("--cacert={}", operator.client_file("ca.crt").display()),
-        format!("--cert={}", write(&folder, "proxy.crt", &issued.certificate).display()),
-        format!("--key={}", write(&folder, "proxy.key", &issued.key).display()),
+        format!("--cert={}", write(&folder, &format!("{name}.crt"), &issued.certificate).display()),
+        format!("--key={}", write(&folder, &format!("{name}.key"), &issued.key).display()),
     ];
     let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
     Proxy::start(&operator.programs.server, "grpc-proxy", &urls, &flags.each_ref().map(String::as_str))

@@ -52,8 +52,8 @@ pub enum Outcome {
 pub struct Cost {
     /// In the order of [`CLIENTS`].
     pub clients: [Losses; 2],
-    /// Those of the Go program behind the gRPC proxy, if there is one.
-    pub behind_proxy: Option<Losses>,
+    /// Those of the busy and the quiet Go program behind a gRPC proxy, if they run.
+    pub behind_proxy: Vec<Losses>,
     pub outcome: Outcome,
     /// The warnings of `kvorumctl why`, if the cluster has seen only routine work so far.
     pub false_alarms: Vec<String>,

@@ -23,9 +23,9 @@ pub fn rounds(events: u64) -> Vec<Round> {
 /// What an event has cost our client, or the client of our proxy, although it must not.
 pub fn violations(cost: &Cost) -> Vec<String> {
     let mut found = Vec::from_iter((cost.outcome != Outcome::Recovered).then(|| cost.outcome.to_string()));
-    for (name, losses) in [("kvorum-client", Some(&cost.clients[1])), ("behind the proxy", cost.behind_proxy.as_ref())]
-    {
-        let Some(Losses { failures, ended_watches, lost_leases, executed_twice, .. }) = losses else { continue };
+    let names = ["kvorum-client", "behind the proxy", "quiet, behind a proxy"];
+    for (name, losses) in names.into_iter().zip(cost.clients[1..].iter().chain(&cost.behind_proxy)) {
+        let Losses { failures, ended_watches, lost_leases, executed_twice, .. } = losses;
         let counts = [("ended watch", ended_watches), ("lost lease", lost_leases), ("executed twice", executed_twice)];
         let counts = failures.iter().map(|(error, count)| (error.as_str(), count)).chain(counts);
         found.extend(counts.filter(|(_, count)| **count > 0).map(|(what, count)| format!("{name}: {count} x {what}")));
@@ -36,8 +36,8 @@ pub fn violations(cost: &Cost) -> Vec<String> {
 /// A Markdown table with a row for each kind of event.
 pub fn table(measured: &[(Event, Cost)]) -> String {
     let mut lines = vec![
-        "| event | times | failed calls: clientv3 / kvorum-client / behind the proxy | executed twice | \
-         longest call of kvorum-client in ms: median / 19 of 20 / all |\n|---|--:|--:|--:|--:|"
+        "| event | times | failed calls: clientv3 / kvorum-client / behind a proxy / the same, quiet | \
+         executed twice | longest call of kvorum-client in ms: median / 19 of 20 / all |\n|---|--:|--:|--:|--:|"
             .to_owned(),
     ];
     for kind in SINGLE_FAILURES {
@@ -48,14 +48,14 @@ pub fn table(measured: &[(Event, Cost)]) -> String {
         let of_client =
             |client| costs.iter().filter_map(move |cost| cost.clients.iter().chain(&cost.behind_proxy).nth(client));
         let failed =
-            [0, 1, 2].map(|client| of_client(client).flat_map(|losses| losses.failures.values()).sum::<usize>());
-        let twice: usize = (0..3).flat_map(of_client).map(|losses| losses.executed_twice).sum();
+            [0, 1, 2, 3].map(|client| of_client(client).flat_map(|losses| losses.failures.values()).sum::<usize>());
+        let twice: usize = (0..4).flat_map(of_client).map(|losses| losses.executed_twice).sum();
 
         let mut longest: Vec<Duration> = of_client(1).map(|losses| losses.longest_call).collect();
         longest.sort();
         let longest = [50, 95, 100].map(|percent| longest[(longest.len() * percent).div_ceil(100) - 1].as_millis());
-        let [failed, longest] =
-            [failed.map(|n| n.to_string()), longest.map(|n| n.to_string())].map(|all| all.join(" / "));
+        let failed = failed.map(|count| count.to_string()).join(" / ");
+        let longest = longest.map(|milliseconds| milliseconds.to_string()).join(" / ");
         lines.push(format!("| {kind} | {} | {failed} | {twice} | {longest} |", costs.len()));
     }
     lines.join("\n")
@@ -70,7 +70,7 @@ mod tests {
         let failures = [("put: refused".to_owned(), 2)].into();
         let lossy = Losses { failures, executed_twice: 1, longest_call: Duration::from_secs(1), ..Losses::default() };
         let of_go = Cost { clients: [lossy.clone(), Losses::default()], ..Cost::default() };
-        let of_proxy = Cost { behind_proxy: Some(lossy), ..Cost::default() };
+        let of_proxy = Cost { behind_proxy: vec![lossy], ..Cost::default() };
 
         assert_eq!(violations(&of_go), [""; 0]);
         assert_eq!(
@@ -78,6 +78,6 @@ mod tests {
             ["behind the proxy: 2 x put: refused", "behind the proxy: 1 x executed twice"]
         );
         let text = table(&[of_go, of_proxy].map(|cost| (SINGLE_FAILURES[0], cost)));
-        assert!(text.ends_with("| a follower is killed | 2 | 2 / 0 / 2 | 2 | 0 / 0 / 0 |"), "{text}");
+        assert!(text.ends_with("| a follower is killed | 2 | 2 / 0 / 2 / 0 | 2 | 0 / 0 / 0 |"), "{text}");
     }
 }
