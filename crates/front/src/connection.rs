@@ -191,7 +191,6 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
     let mut window = ConnectionWindow::new(&http.account);
     let mut connection_context =
         ConnectionContext { http, bodies, windows, inflating, watches, outlasts_outage, has_snapshot };
-    let mut has_watch_requests = false;
     let end = poll_fn(|context| {
         if !stopping && shutdown.as_mut().poll(context).is_ready() {
             stopping = true;
@@ -211,12 +210,9 @@ async fn serve_http2(http: HttpContext, stream: Stream, outlasts_outage: bool) {
         if keepalive.poll_unresponsive(context, || flusher.last_read()).is_ready() {
             return Poll::Ready(CloseReason::Closed);
         }
-
-        // A widened stream needs no grant. What its client sends faster than it is handled stays in the socket.
-        flusher.begin_turn(if has_watch_requests { 0 } else { connection_context.http.account.stream_window });
         window.adapt(&mut connection, flusher.received_bytes(), &connection_context.bodies);
         let ended = accept(&connection_context, &mut connection, &flusher, context);
-        has_watch_requests = connection_context.watches.poll(context);
+        connection_context.watches.poll(context);
         if window.is_count_due(flusher.received_bytes()) {
             context.waker().wake_by_ref();
         }

@@ -44,9 +44,9 @@ impl Account {
     #[inline]
     pub fn is_full(&self) -> bool {
         // What the member has granted or is working on is not the client's fault.
-        let [call, transfer, served, ..] = self.held();
-        let granted_transfer = self.grants[Pool::Memory as usize].bytes.get().saturating_sub(served);
-        let (bytes, budget) = (call + transfer.saturating_sub(granted_transfer), self.budget());
+        let [call, transfer, ..] = self.held();
+        let granted_bytes = self.grants[Pool::Memory as usize].bytes.get();
+        let (bytes, budget) = (call + transfer.saturating_sub(granted_bytes), self.budget());
         let is_to_blame =
             is_too_much(bytes, || budget.free_for_calls()) && bytes >= budget.shares.blameless_calls.bytes();
         self.is_at_cap() || (is_to_blame && Rule::FullConnectionsAreRejected.is_on())

@@ -36,15 +36,14 @@ pub struct WatchStreams {
 }
 
 impl WatchStreams {
-    /// Reads requests that have arrived. Must be called in every turn of the connection. Returns whether the turn
-    /// was too short for them, and then wakes the connection.
-    pub fn poll(&mut self, context: &mut Context<'_>) -> bool {
+    /// Reads requests that have arrived. Must be called in every turn of the connection; wakes the connection if there
+    /// are more.
+    pub fn poll(&mut self, context: &mut Context<'_>) {
         if self.reading.is_empty() {
-            return false;
+            return;
         }
         self.requests_left.set(WATCH_REQUESTS_PER_TURN_MAX);
         while let Poll::Ready(Some(())) = Pin::new(&mut self.reading).poll_next(context) {}
-        self.requests_left.get() == 0
     }
 }
 

@@ -32,15 +32,12 @@ struct SocketState {
     has_settings: bool,
     writes: GatheredWrites,
     received_bytes: u64,
-    /// Reading pauses when `received_bytes` has reached this; see [`Flusher::begin_turn`].
-    turn_end: u64,
 }
 
 /// Splits a socket into the half for h2 and the half for the connection's task.
 pub fn gather(socket: ClientSocket, account: Rc<Account>, windows: Rc<StreamWindows>) -> (GatheringSocket, Flusher) {
     let writes = GatheredWrites::default();
-    let turn_end = u64::MAX;
-    let state = SocketState { socket, account, windows, has_settings: false, writes, received_bytes: 0, turn_end };
+    let state = SocketState { socket, account, windows, has_settings: false, writes, received_bytes: 0 };
     let state = Rc::new(RefCell::new(state));
     (GatheringSocket(Rc::clone(&state)), Flusher(state))
 }
@@ -49,12 +46,6 @@ impl Flusher {
     /// Sends the gathered writes. Pending while the socket accepts no more; wakes the task when it does.
     pub fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.0.borrow_mut().poll_send(context)
-    }
-
-    /// Lets h2 read about `bytes` in this turn of the connection's task.
-    pub fn begin_turn(&self, bytes: u32) {
-        let state = &mut *self.0.borrow_mut();
-        state.turn_end = state.received_bytes + u64::from(bytes);
     }
 
     /// See [`ClientSocket::resume`].
@@ -136,12 +127,7 @@ impl Drop for SocketState {
 
 impl AsyncRead for GatheringSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let SocketState { socket, account, received_bytes, turn_end, .. } = &mut *self.0.borrow_mut();
-        if received_bytes >= turn_end {
-            context.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-
+        let SocketState { socket, account, received_bytes, .. } = &mut *self.0.borrow_mut();
         let filled_bytes = buffer.filled().len();
         let polled = super::poll_counted_read(account, socket, context, buffer);
         *received_bytes += (buffer.filled().len() - filled_bytes) as u64;

@@ -106,26 +106,6 @@ async fn observers_share_a_value_of_medium_size_even_without_a_memory_limit() {
 }
 
 #[tokio::test]
-async fn clients_that_create_watchers_faster_than_the_member_answers_stay_connected() {
-    const CREATIONS: usize = 10_000;
-    let Some((member, peak)) = start() else { return };
-
-    // An empty range is rejected, so only the requests take memory.
-    let (key, range_end) = (vec![b'z'; 400].into(), "a".into());
-    let create = creation(pb::WatchCreateRequest { key, range_end, ..Default::default() });
-    let create_all = async |channel| {
-        let creations = tokio_stream::iter(std::iter::repeat_n(create.clone(), CREATIONS));
-        let responses = pb::watch_client::WatchClient::new(channel).watch(creations).await;
-        let mut responses = responses.expect("a stream").into_inner();
-        for _ in 0..CREATIONS {
-            assert!(responses.message().await.expect("no error").expect("no end").canceled);
-        }
-    };
-    join_all((0..40).map(|_| create_all(connect(&member)))).await;
-    peak.check();
-}
-
-#[tokio::test]
 async fn waiting_candidates_keep_no_copy_of_the_leaders_value() {
     const CANDIDATES: usize = 300;
     let Some((member, peak)) = start() else { return };
