@@ -65,8 +65,11 @@ pub async fn answer(
 
     check_names(&request)?;
     let grows = matches!(method, M::UserAdd | M::UserGrantRole | M::RoleAdd | M::RoleGrantPermission);
-    if grows && core.quota().is_auth_full() && !space::make_room(core, 1).await && core.quota().is_auth_full() {
-        return Err(EtcdError::NoSpace.into());
+    if grows && core.quota().is_auth_full() {
+        check_admin_before_work(core, call).await?;
+        if !space::make_room(core, 1).await && core.quota().is_auth_full() {
+            return Err(EtcdError::NoSpace.into());
+        }
     }
     if matches!(method, M::UserAdd | M::UserChangePassword) {
         hash_password(core, call, &mut request).await?;
@@ -120,7 +123,7 @@ async fn status(core: &Core, message: Bytes) -> Result<Bytes, Status> {
 /// Replaces the password in a request that adds a user or changes a password by its hash, so that only the hash is
 /// proposed.
 async fn hash_password(core: &Core, call: &Call, request: &mut InternalRaftRequest) -> Result<(), Status> {
-    check_admin_before_hashing(core, call).await?;
+    check_admin_before_work(core, call).await?;
     let hashed = |password: String| async move {
         let cost = core.authenticator.bcrypt_cost;
         let hashed = core.authenticator.passwords.run(move || passwords::hash(&password, cost)).await?;
@@ -142,9 +145,9 @@ async fn hash_password(core: &Core, call: &Call, request: &mut InternalRaftReque
     Ok(())
 }
 
-/// Checks the caller's permission before a password is hashed, since hashing is expensive. If this member's copy of the
+/// Checks the caller's permission before expensive work, such as hashing a password. If this member's copy of the
 /// permissions refuses, it may be out of date, so the check is repeated after a linearizable wait.
-async fn check_admin_before_hashing(core: &Core, call: &Call) -> Result<(), Status> {
+async fn check_admin_before_work(core: &Core, call: &Call) -> Result<(), Status> {
     let check = || core.reader.auth().check_admin(call.caller());
     if check().is_err() {
         linearize(core).await?;

@@ -10,7 +10,7 @@ use kvorum_member::core::{Core, Lifecycle};
 use kvorum_telemetry::activity::Load;
 
 use super::replies::Replies;
-use crate::transport::{Block, Call, PRIVATE_BYTES_MAX, Responder, Share, Status, StreamResponder, deadline_reached};
+use crate::transport::{Block, Call, Responder, Share, Status, StreamResponder, deadline_reached};
 
 /// How long a member that is left behind waits before it refuses a new watch stream. Go's client pauses for at most
 /// 100 ms before it opens the next stream, so it would spin if it has no other endpoint.
@@ -58,7 +58,7 @@ impl<'a> ServerStream<'a> {
         drop(frame);
 
         // Each stalled client must hold enough to be closed when calls wait for the block's memory.
-        let _own = account.charge(Purpose::Transfer, shared_bytes.min(PRIVATE_BYTES_MAX));
+        let _own = account.charge(Purpose::Transfer, SMALL_HOLDING_BYTES + 1);
         let rest = share.bytes().clone();
         self.count_and_send(head.len() + rest.len(), async |stream| stream.send_with_head(head, rest).await).await
     }
