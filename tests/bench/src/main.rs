@@ -72,7 +72,7 @@ options of compare:
   --search N        in place of the cases, try N random combinations of data and requests, and print those that cost
                     more than in etcd, or more than their reply justifies. --keys is 32000 then
   --memory-search N in place of the cases, try N mixes of loads on members in small control groups, five for each seed.
-                    With --etcd, an error counts only if etcd serves that mix in the same memory
+                    With --etcd, the error of a load counts only if etcd serves that load in the same memory
   --floods N        in place of the cases, compare the latency of a quiet client with etcd's beside N random floods
   --seed S          the seed of the search's first 25 combinations (default 1); each further 25 have the next seed
 

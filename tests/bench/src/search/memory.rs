@@ -41,30 +41,40 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// How many watches the quiet client keeps open. They take more memory than one client of a flood does.
 const QUIET_WATCHES: usize = 300;
 
-/// Runs at least `mixes` random combinations of loads against `kvorum`. Fails if a member ends, or mishandles a mix.
+/// Runs at least `mixes` random mixes of loads against `kvorum`. Fails if a member ends, or a client gets an error.
 ///
-/// With `etcd`, a mishandled mix counts only if etcd serves it with the same keys in the same memory.
+/// With `etcd`, the error of a load is excused if etcd does not serve that load either, with the same keys in the same
+/// memory. The summary tells whether etcd has failed that very load, or had been killed before.
 pub fn run(kvorum: &Path, etcd: Option<&Path>, first_seed: u64, mixes: usize) -> Result<(), String> {
     let seeds = mixes.div_ceil(MIXES_PER_SEED);
-    let (mut found, mut shared) = (0, 0);
+    let (mut found, mut shared, mut out_of_reach) = (0, 0, 0);
     for seed in (first_seed..).take(seeds) {
         let mut scenario = Scenario::draw(seed);
         println!("seed {seed}: {scenario}");
         let own = runtime()?.block_on(try_scenario(Server::Kvorum(kvorum), &mut scenario))?;
 
         let mut of_etcd = Failures::default();
-        if let (Some(etcd), Some(last)) = (etcd, own.mixes.last()) {
+        let is_of_load = |(_, victim): &&(usize, Victim)| *victim != Victim::Other;
+        if let (Some(etcd), Some((last_mix, _))) = (etcd, own.errors.iter().rfind(is_of_load)) {
             println!("seed {seed} on etcd:");
-            scenario.mixes.truncate(last + 1);
+            scenario.mixes.truncate(last_mix + 1);
             of_etcd = runtime()?.block_on(try_scenario(Server::Etcd(etcd), &mut scenario))?;
         }
 
-        let shared_count = own.mixes.iter().filter(|mix| of_etcd.include(**mix)).count();
-        found += own.mixes.len() - shared_count + usize::from(own.lost_member_in.is_some());
-        shared += shared_count;
+        found += usize::from(own.lost_member_in.is_some());
+        for error in &own.errors {
+            match is_of_load(&error) {
+                true if of_etcd.errors.contains(error) => shared += 1,
+                true if of_etcd.lost_member_in.is_some_and(|mix| mix <= error.0) => out_of_reach += 1,
+                _ => found += 1,
+            }
+        }
     }
 
-    let summary = format!("{found} findings in {seeds} seeds, and {shared} that etcd has too");
+    let mut summary = format!("{found} findings in {seeds} seeds");
+    if etcd.is_some() {
+        summary += &format!("; {shared} errors that etcd has too, and {out_of_reach} by which etcd had been killed");
+    }
     if found > 0 {
         return Err(summary);
     }
@@ -78,19 +88,21 @@ pub enum Server<'a> {
     Etcd(&'a Path),
 }
 
-/// The places of the mixes in which something went wrong.
+/// What went wrong, with the places of the mixes in their scenario.
 #[derive(Default)]
 struct Failures {
-    /// A client got an error.
-    mixes: Vec<usize>,
+    errors: Vec<(usize, Victim)>,
     /// A member ended, so that no further mix ran.
     lost_member_in: Option<usize>,
 }
 
-impl Failures {
-    fn include(&self, mix: usize) -> bool {
-        self.mixes.contains(&mix) || self.lost_member_in.is_some_and(|lost_in| lost_in <= mix)
-    }
+/// Who has got an error.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Victim {
+    /// The load at this place in its mix.
+    Load(usize),
+    /// The quiet client, or a step that runs alone, such as a restart. Nothing excuses their errors.
+    Other,
 }
 
 /// Runs a scenario on a new cluster. Afterwards, each filling of the scenario is limited to what it has added.
@@ -107,16 +119,14 @@ async fn try_scenario(server: Server<'_>, scenario: &mut Scenario) -> Result<Fai
 
     let mut failures = Failures::default();
     for (place, mix) in mixes.iter_mut().enumerate() {
-        let findings = match mix {
+        let victims = match mix {
             Mix::Loads { loads, pauses_follower } => {
                 try_loads(&mut cluster, &routes.urls, *keys, loads, *pauses_follower).await
             }
             Mix::Restart => try_restart(&mut cluster, &routes.urls, *keys).await,
             Mix::Users(users) => try_users(&cluster, *users).await,
         };
-        if findings > 0 {
-            failures.mixes.push(place);
-        }
+        failures.errors.extend(victims.into_iter().map(|victim| (place, victim)));
         if has_lost_member(&mut cluster) {
             failures.lost_member_in = Some(place);
             break;
@@ -125,45 +135,47 @@ async fn try_scenario(server: Server<'_>, scenario: &mut Scenario) -> Result<Fai
     Ok(failures)
 }
 
-/// Returns the number of findings, as the next two functions do.
 async fn try_loads(
     cluster: &mut Cluster,
     routes: &[String],
     keys: Keys,
     loads: &mut [(Load, usize)],
     pauses_follower: bool,
-) -> usize {
+) -> Vec<Victim> {
     let paused = if pauses_follower { idle_follower(cluster, loads).await } else { None };
-    let Some(paused) = paused else { return try_mix(cluster, routes, keys, loads).await.findings };
+    let Some(paused) = paused else { return try_mix(cluster, routes, keys, loads).await.victims };
 
     println!("  member {paused} is paused");
     cluster.members[paused].signal(Signal::STOP);
-    let mut findings = try_mix(cluster, routes, keys, loads).await.findings;
+    let mut victims = try_mix(cluster, routes, keys, loads).await.victims;
     cluster.members[paused].signal(Signal::CONT);
     if cluster.members[paused].is_running() {
-        findings +=
-            try_mix(cluster, routes, keys, &mut [(Load::CatchUp { member: paused }, loads[0].1)]).await.findings;
+        victims.extend(try_alone(cluster, routes, keys, (Load::CatchUp { member: paused }, loads[0].1)).await);
     }
-    findings
+    victims
 }
 
-async fn try_restart(cluster: &mut Cluster, routes: &[String], keys: Keys) -> usize {
+async fn try_alone(cluster: &Cluster, routes: &[String], keys: Keys, step: (Load, usize)) -> Vec<Victim> {
+    vec![Victim::Other; try_mix(cluster, routes, keys, &mut [step]).await.victims.len()]
+}
+
+async fn try_restart(cluster: &mut Cluster, routes: &[String], keys: Keys) -> Vec<Victim> {
     cluster.members.iter_mut().for_each(|member| member.kill());
     if let Err(error) = cluster.start_together() {
         println!("  FINDING: no restart: {}", error.lines().next().unwrap_or_default());
-        return 1;
+        return vec![Victim::Other];
     }
-    try_mix(cluster, routes, keys, &mut [(Load::Recover, 0)]).await.findings
+    try_alone(cluster, routes, keys, (Load::Recover, 0)).await
 }
 
-async fn try_users(cluster: &Cluster, users: usize) -> usize {
+async fn try_users(cluster: &Cluster, users: usize) -> Vec<Victim> {
     let began = Instant::now();
     let served = fan_out::serve_users_of_one_role(cluster.members[0].url(), users).await;
     println!("  {users} users of one role: {:.0?}", began.elapsed());
-    let Err(status) = served else { return 0 };
+    let Err(status) = served else { return Vec::new() };
     println!("  FINDING: {users} users of one role got {:?}", status.message());
     print_last_warnings(cluster);
-    1
+    vec![Victim::Other]
 }
 
 fn has_lost_member(cluster: &mut Cluster) -> bool {
@@ -180,7 +192,7 @@ async fn idle_follower(cluster: &Cluster, mix: &[(Load, usize)]) -> Option<usize
 }
 
 struct Outcome {
-    findings: usize,
+    victims: Vec<Victim>,
     /// The p99 latencies of the quiet client's reads and writes, unless one has failed.
     quiet_latencies: Option<[Duration; 2]>,
 }
@@ -224,15 +236,19 @@ async fn try_mix(cluster: &Cluster, routes: &[String], keys: Keys, mix: &mut [(L
         println!("    p99 of the quiet client: {read:.0?} to read, {write:.0?} to write");
     }
 
-    let names = mix.iter().map(|(load, _)| format!("{load:?}")).chain(["the quiet client".to_owned()]);
-    let failures = names
-        .zip(results.into_iter().chain([quiet.map(drop)]))
-        .filter_map(|(name, result)| Some((name, result.err()?)));
-    let found = failures.inspect(|(name, status)| println!("  FINDING: {name} got {:?}", status.message())).count();
-    if found > 0 {
+    let clients = mix.iter().enumerate().map(|(place, (load, _))| (Victim::Load(place), format!("{load:?}")));
+    let clients = clients.chain([(Victim::Other, "the quiet client".to_owned())]);
+    let mut victims = Vec::new();
+    for ((victim, name), result) in clients.zip(results.into_iter().chain([quiet.map(drop)])) {
+        if let Err(status) = result {
+            println!("  FINDING: {name} got {:?}", status.message());
+            victims.push(victim);
+        }
+    }
+    if !victims.is_empty() {
         print_last_warnings(cluster);
     }
-    Outcome { findings: found, quiet_latencies }
+    Outcome { victims, quiet_latencies }
 }
 
 fn print_last_warnings(cluster: &Cluster) {
