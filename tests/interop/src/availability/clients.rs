@@ -1,6 +1,7 @@
 //! Two programs that use the cluster through all its endpoints: one with Go's `clientv3`, in
 //! `tests/clients/go/cmd/availability`, and one with our client, in `library`. Both do the same, with their libraries'
-//! defaults, and report [`Observation`]s. Two more Go programs, a busy and a quiet one, can each work through a gRPC proxy.
+//! defaults, and report [`Observation`]s. A busy and a quiet Go program can also work through gRPC
+//! proxies.
 
 mod library;
 
@@ -31,8 +32,8 @@ const GET_INTERVAL: Duration = Duration::from_millis(200);
 const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause between a quiet program's calls of each kind. Its proxy's floors for tickets get old, and each passing fault
-/// still meets a call.
+/// The pause between a quiet program's calls of each kind. Its proxy's floors for tickets get old, and each passing
+/// fault still meets a call.
 const QUIET_INTERVAL: Duration = Duration::from_millis(2_500);
 
 /// The pause before a watch, a lease or a lock is requested again.

@@ -34,8 +34,8 @@ impl Keys {
 
 #[derive(Clone, Copy, Debug)]
 pub enum Load {
-    /// Adds keys until they are refused, some member's index has reached this share of its limit, or about so many bytes
-    /// of keys and values are added. A run sets `bytes_max` to what it has added, so that etcd can get the same keys.
+    /// Adds about `bytes_max` of keys and values. Without that, adds keys until they are refused, or some member's
+    /// index has reached this share of its limit. A run sets `bytes_max`, so that etcd can get the same keys.
     Fill {
         percent: u32,
         bytes_max: Option<usize>,
