@@ -25,7 +25,7 @@ pub(super) fn with_largest<T>(file_bytes: u64, open: impl Fn(usize) -> heed::Res
     let smallest = usize::try_from(file_bytes).unwrap_or(usize::MAX).saturating_add(MAP_SIZE_BYTES_MIN);
     loop {
         match open(map_size.next_multiple_of(PAGE_BYTES_MAX)) {
-            Err(error) if is_out_of_memory(&error) && map_size > smallest => map_size = (map_size / 2).max(smallest),
+            Err(error) if is_map_too_large(&error) && map_size > smallest => map_size = (map_size / 2).max(smallest),
             result => return result,
         }
     }
@@ -50,6 +50,11 @@ pub(super) fn advice(error: &heed::Error) -> String {
     }
 }
 
+/// The kernel rejects a map that is too large with ENOMEM, and valgrind with EINVAL.
+fn is_map_too_large(error: &heed::Error) -> bool {
+    is_out_of_memory(error) || matches!(error, heed::Error::Io(error) if error.kind() == io::ErrorKind::InvalidInput)
+}
+
 fn is_out_of_memory(error: &heed::Error) -> bool {
     matches!(error, heed::Error::Io(error) if error.kind() == io::ErrorKind::OutOfMemory)
 }
@@ -64,5 +69,13 @@ mod tests {
         assert_eq!(preferred(Some(18 << 30), 0), 6 << 30);
         assert_eq!(preferred(Some(18 << 30), 8 << 30), 10 << 30);
         assert_eq!(preferred(Some(1), 0), 64 << 20);
+    }
+
+    #[test]
+    fn a_rejected_map_is_halved_until_it_fits() {
+        for kind in [io::ErrorKind::OutOfMemory, io::ErrorKind::InvalidInput] {
+            let open = |bytes| if bytes <= 100 << 20 { Ok(bytes) } else { Err(heed::Error::Io(kind.into())) };
+            assert!(with_largest(0, open).is_ok_and(|bytes| bytes >= MAP_SIZE_BYTES_MIN), "{kind}");
+        }
     }
 }
