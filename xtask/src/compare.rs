@@ -1,4 +1,5 @@
-//! `cargo xtask compare` and `measure`: build release binaries and run `kvorum-bench`. They measure nothing themselves.
+//! `cargo xtask compare`, `measure` and `costs`: build release binaries and run `kvorum-bench`. They measure nothing
+//! themselves.
 
 use std::process::Command;
 
@@ -21,6 +22,19 @@ pub fn measure(arguments: &[&str]) -> Result<(), String> {
     let measured = succeed(&mut bench);
     let root = workspace_root();
     measured.and(pictures::write(&root).and(readme::write(&root)))
+}
+
+/// Passes them to `kvorum-bench costs`. Its counts do not depend on the speed of the load, so the tests' build will do.
+pub fn count_costs(arguments: &[&str]) -> Result<(), String> {
+    let target = target_folder()?;
+    succeed(&mut cargo(&["build", "--package=kvorum-bench", "--bin=kvorum-bench", "--example=stopped_clock"]))?;
+    let mut bench = Command::new(target.join("debug/kvorum-bench"));
+    bench.arg("costs").args(arguments);
+    if !arguments.contains(&"--kvorum") {
+        build("kvorum-server")?;
+        bench.arg("--kvorum").arg(target.join("release/kvorum"));
+    }
+    succeed(&mut bench)
 }
 
 fn bench(command: &str, arguments: &[&str]) -> Result<Command, String> {

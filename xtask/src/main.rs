@@ -1,5 +1,5 @@
-//! `cargo xtask`: what developers and CI run. Checks never write. `codegen`, `measure` and `pictures` update committed
-//! files; `compare` and `dist` write below the target folder.
+//! `cargo xtask`: what developers and CI run. Checks never write. `codegen`, `costs --write`, `measure` and `pictures`
+//! update committed files; `compare` and `dist` write below the target folder.
 
 mod book;
 mod cargo;
@@ -58,6 +58,9 @@ commands:
   conformance [--programs FOLDER] [--jobs N] [NAME...]
                    run etcd's e2e tests, or those with one of these texts in their names, on this build or on
                    the programs of Kvorum or etcd in FOLDER
+  costs [--kvorum PATH] [--only NAME,... | --write]
+                   count the instructions of requests under valgrind, and compare them with tests/bench/costs.txt,
+                   or rewrite that table
   dist [--arm64] [--profile NAME | --programs FOLDER]
                    make the packages of a release; the first build takes many minutes. See docs/packages.md
   faults [--profile cloud|distant] [--kvorum PATH] [--minutes N] [--seed S] [--members 3|5] [--round-seconds N]
@@ -105,6 +108,7 @@ fn main() -> ExitCode {
         ["compare", rest @ ..] => compare::run(rest),
         ["compare-clients", rest @ ..] => compare_clients::run(rest),
         ["conformance", rest @ ..] => conformance::run(rest),
+        ["costs", rest @ ..] => compare::count_costs(rest),
         ["dist", rest @ ..] => dist::run(rest),
         [name @ ("availability" | "faults" | "migrate" | "year"), rest @ ..] => harness::run(name, rest),
         ["lint"] => check::lint(),

@@ -41,7 +41,7 @@ mod repair;
 mod restart;
 mod secure_cluster;
 mod tls;
-mod txn;
+pub mod txn;
 mod txn_history;
 mod watch_fan_out;
 mod watch_many;

@@ -232,7 +232,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
     let cases = cases.unwrap_or_else(|| usual_cases.iter().collect());
     if floor && with_etcd {
         let path = std::env::current_exe().map_err(|error| error.to_string())?;
-        programs.push(Program { floor: true, ..Program::new("floor", path) });
+        programs.push(Program { floor: true, arguments: vec!["floor".to_owned()], ..Program::new("floor", path) });
     }
     let others_share_max = others_percent_max / 100.0;
     Ok(Options {

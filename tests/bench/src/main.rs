@@ -17,6 +17,7 @@ mod compare;
 mod console;
 mod control;
 mod control_plane;
+mod costs;
 mod device;
 mod difference;
 mod extras;
@@ -51,6 +52,7 @@ const USAGE: &str = "usage: kvorum-bench compare [--etcd PATH | --before PATH] -
        kvorum-bench page --etcd PATH --kvorum PATH --page PATH --build NAME [--only TABLE,...] [--scale N] [--dir PATH]
        kvorum-bench compare-clients [--etcd PATH] [--kvorum PATH] --client NAME=PATH... [options]
        kvorum-bench abuse [--etcd PATH] [--kvorum PATH] [--only ATTACK,...] [--seconds N] [--dir PATH]
+       kvorum-bench costs --kvorum PATH [--only NAME,... | --write]
        kvorum-bench list
        kvorum-bench floor --listen-client-urls=http://ADDRESS
 
@@ -82,6 +84,7 @@ fn main() -> ExitCode {
     let result = match arguments.split_first() {
         Some((command, rest)) if command == "compare" => compare::run(rest),
         Some((command, rest)) if command == "compare-clients" => clients::run(rest),
+        Some((command, rest)) if command == "costs" => costs::run(rest),
         Some((command, rest)) if command == "page" => page::run(rest),
         Some((command, rest)) if command == "abuse" => abuse::run(rest),
         Some((command, rest)) if command == "floor" => floor::run(rest),

@@ -26,7 +26,9 @@ const READY_TIME_MAX: Duration = Duration::from_secs(120);
 pub struct Program {
     pub name: String,
     pub path: PathBuf,
-    /// The program is this one, with the command `floor` before etcd's flags.
+    /// They precede etcd's flags.
+    pub arguments: Vec<String>,
+    /// The program is this one, as an empty service.
     pub floor: bool,
     pub extras: Extras,
     pub profile: Profile,
@@ -34,7 +36,14 @@ pub struct Program {
 
 impl Program {
     pub fn new(name: impl Into<String>, path: impl Into<PathBuf>) -> Self {
-        Self { name: name.into(), path: path.into(), floor: false, extras: Extras::default(), profile: Profile::LOCAL }
+        Self {
+            name: name.into(),
+            path: path.into(),
+            arguments: Vec::new(),
+            floor: false,
+            extras: Extras::default(),
+            profile: Profile::LOCAL,
+        }
     }
 }
 
@@ -139,9 +148,7 @@ impl Server {
         flags.push(QUOTA.to_owned());
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let mut member = Member::prepare_in(folder, &program.path, &flags);
-        if program.floor {
-            member.set_program(&program.path, &["floor"]);
-        }
+        member.set_program(&program.path, &program.arguments.iter().map(String::as_str).collect::<Vec<_>>());
         if program.profile.sync_time != SyncTime::NONE {
             let disk = SlowDisk::new()?;
             disk.set_sync_time(program.profile.sync_time);

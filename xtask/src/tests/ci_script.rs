@@ -8,13 +8,14 @@ use kvorum_testkit::{Folder, tools};
 
 use crate::cargo::workspace_root;
 
-const PROGRAMS: [&str; 8] = [
+const PROGRAMS: [&str; 9] = [
     "bin/actionlint",
     "bin/cargo",
     "bin/chrt",
     ".ci/install",
     ".ci/lint-scripts",
     "target/debug/interop-release",
+    "target/debug/kvorum-bench",
     "target/debug/xtask",
     "tests/clients/python/run",
 ];
@@ -95,6 +96,7 @@ fn a_failure_fails_the_run_and_stops_no_other_part() {
     for (failing, row) in [
         ("xtask lint", "lint"),
         ("actionlint", "scripts"),
+        ("kvorum-bench costs", "costs"),
         ("faults", "faults"),
         ("xtask test --alone", "core"),
         ("interop-release", "(releases)"),
