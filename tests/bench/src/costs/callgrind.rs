@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kvorum_testkit::tools;
 use kvorum_testkit::wait::LONG;
+use kvorum_testkit::{Folder, tools};
 
 use crate::server::Program;
 
@@ -29,6 +29,8 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_micros(200);
 pub struct Callgrind {
     valgrind: PathBuf,
     clock_library: PathBuf,
+    /// Holds the pipes between valgrind and vgdb, which a killed server leaves behind.
+    pipes: Folder,
     pub kvorum: PathBuf,
     /// Holds the profiles and the servers' data.
     pub folder: PathBuf,
@@ -57,6 +59,7 @@ impl Callgrind {
         Ok(Callgrind {
             valgrind: tools::program("valgrind")?,
             clock_library,
+            pipes: Folder::new(),
             kvorum: kvorum.to_owned(),
             folder: folder.to_owned(),
         })
@@ -67,7 +70,7 @@ impl Callgrind {
         let folder = self.folder.display();
         let arguments = [
             &format!("LD_PRELOAD={}", self.clock_library.display()),
-            &format!("KVORUM_CLOCK_STOP={folder}/{CLOCK_STOP_FILE}"),
+            &format!("CLOCK_STOP_FILE={folder}/{CLOCK_STOP_FILE}"),
             // Valgrind counts an instruction for each byte of `rep movsb`, which would overrate large copies.
             "GLIBC_TUNABLES=glibc.cpu.x86_rep_movsb_threshold=0x7fffffff:glibc.cpu.x86_rep_stosb_threshold=0x7fffffff",
             // The proxy's threads, which would be one for each core.
@@ -111,7 +114,7 @@ impl Callgrind {
     }
 
     fn pipes_option(&self) -> String {
-        format!("--vgdb-prefix={}/pipe", self.folder.display())
+        format!("--vgdb-prefix={}", self.pipes.file("pipe"))
     }
 }
 

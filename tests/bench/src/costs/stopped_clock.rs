@@ -1,5 +1,5 @@
 //! A library for `LD_PRELOAD` that stops the monotonic clock of a process, as soon as the file exists that the variable
-//! `KVORUM_CLOCK_STOP` names. From then on, no timeout expires and no sleep ends.
+//! `CLOCK_STOP_FILE` names. From then on, no timer fires and no sleep ends.
 //!
 //! Under valgrind, a member is some fifty times slower. With a running clock it would explain each request as a slow
 //! one, and its periodic work would grow with the load of the machine.
@@ -82,7 +82,7 @@ fn is_stopped() -> bool {
     // SAFETY: both names end with a null byte. The caller's `errno` is restored.
     let must_stop = unsafe {
         let errno = *libc::__errno_location();
-        let file = libc::getenv(c"KVORUM_CLOCK_STOP".as_ptr());
+        let file = libc::getenv(c"CLOCK_STOP_FILE".as_ptr());
         let exists = !file.is_null() && libc::access(file, libc::F_OK) == 0;
         *libc::__errno_location() = errno;
         exists
