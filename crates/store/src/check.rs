@@ -47,7 +47,10 @@ pub fn check_delete_range(request: &DeleteRangeRequest) -> Result<(), EtcdError>
 pub fn check_txn(request: &TxnRequest, max_txn_ops: usize) -> Result<(), EtcdError> {
     check_ops(request, max_txn_ops)?;
     for branch in [&request.success, &request.failure] {
-        Written::collect(branch)?;
+        // Most branches have a single operation, which cannot conflict with itself.
+        if branch.len() > 1 || branch.iter().any(|op| matches!(op.request, Some(Request::RequestTxn(_)))) {
+            Written::collect(branch)?;
+        }
     }
     Ok(())
 }

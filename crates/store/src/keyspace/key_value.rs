@@ -94,9 +94,17 @@ const fn bytes_len(value: &[u8]) -> usize {
 }
 
 /// Appends a length-delimited field with a field number below 16, even if it is empty.
+#[inline]
 pub(crate) fn put_frame(field: u8, value: &[u8], out: &mut Vec<u8>) {
-    out.push(field << 3 | 2);
-    put_varint(value.len() as u64, out);
+    let tag = field << 3 | 2;
+    // Most values have a length of two bytes, and one append checks the capacity once.
+    match value.len() {
+        length @ 0x80..0x4000 => out.extend_from_slice(&[tag, length as u8 | 0x80, (length >> 7) as u8]),
+        length => {
+            out.push(tag);
+            put_varint(length as u64, out);
+        }
+    }
     out.extend_from_slice(value);
 }
 
@@ -138,7 +146,7 @@ mod tests {
     fn encodes_like_prost_and_round_trips() {
         let numbers = [0, 1, 127, 128, 300, i64::MAX, -1, i64::MIN];
         for (position, number) in numbers.into_iter().enumerate() {
-            for length in [0, 1, 127, 128, 20_000] {
+            for length in [0, 1, 127, 128, 16_383, 16_384, 20_000] {
                 let message = KeyValue {
                     key: vec![b'k'; length].into(),
                     create_revision: number,

@@ -32,7 +32,7 @@ impl EncodedKeys {
     }
 
     /// Adds an encoded `KeyValue`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(&mut self, value: &[u8]) {
         if let Some(counted) = &mut self.counted_bytes {
             *counted += frame_len(value.len());

@@ -653,7 +653,7 @@ impl Walk {
         is_unwanted
     }
 
-    #[inline]
+    #[inline(always)]
     fn visit(&mut self, entry: &KeyEntry) {
         self.visited_bytes += VISIT_COST_BYTES;
         let Some(stamp) = entry.live_before(self.view.before) else { return };
