@@ -12,11 +12,12 @@ const COLUMNS: [&str; 3] = ["instructions", "allocations", "system-calls"];
 
 const INTRODUCTION: &str = "\
 # What one request costs in a release build. `cargo xtask costs` checks this table, and `cargo xtask costs --write`
-# rewrites it. tests/bench/src/costs/paths.rs describes the paths.";
+# rewrites it. tests/bench/src/costs/paths.rs describes the paths. NaN marks a count that is not stable.";
 
 const TOOLCHAIN_LABEL: &str = "toolchain: ";
 
-/// The costs of one request, in the order of [`COLUMNS`]. A count that is not stable is NaN, which differs from nothing.
+/// The costs of one request, in the order of [`COLUMNS`]. A count that is not stable is NaN, and is never
+/// reported as a difference.
 pub type Costs = [f64; COLUMNS.len()];
 
 #[derive(Debug, PartialEq)]
