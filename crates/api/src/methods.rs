@@ -109,6 +109,7 @@ methods! {
     ListRevisions = "kvorumpb.Keys" / "ListRevisions" "unary";
     FirstLeases = "kvorumpb.Keys" / "FirstLeases" "unary";
     FirstLeaseKeys = "kvorumpb.Keys" / "FirstLeaseKeys" "unary";
+    LogOut = "kvorumpb.Sessions" / "LogOut" "unary";
     Activity = "kvorumpb.Diagnostics" / "Activity" "unary";
     SlowRequests = "kvorumpb.Diagnostics" / "SlowRequests" "unary";
     Diagnose = "kvorumpb.Diagnostics" / "Diagnose" "unary";

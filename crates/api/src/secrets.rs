@@ -42,7 +42,12 @@ mod tests {
             AuthUserAddRequest { name: "u".to_owned(), password: secret(), options: None, hashed_password: secret() };
         let change =
             AuthUserChangePasswordRequest { name: "u".to_owned(), password: secret(), hashed_password: secret() };
-        let login = InternalAuthenticateRequest { name: "u".to_owned(), password: secret(), simple_token: secret() };
+        let login = InternalAuthenticateRequest {
+            name: "u".to_owned(),
+            password: secret(),
+            simple_token: secret(),
+            ended_token: secret(),
+        };
         let entry = InternalRaftRequest {
             auth_user_add: Some(add),
             auth_user_change_password: Some(change),

@@ -75,7 +75,7 @@ pub fn row(method: GrpcMethod) -> (RequiredIdentity, DeferredCheck) {
         M::LeaseTimeToLive | M::LeaseLeases | M::FirstLeases | M::FirstLeaseKeys => {
             (RequiredIdentity::User, DeferredCheck::ReadsLeases)
         }
-        M::MemberList | M::Status => (RequiredIdentity::User, DeferredCheck::Nothing),
+        M::MemberList | M::Status | M::LogOut => (RequiredIdentity::User, DeferredCheck::Nothing),
         M::Alarm => (RequiredIdentity::UserOrAdmin, DeferredCheck::Nothing),
         M::Compact | M::Defragment | M::Downgrade | M::Hash | M::HashKv | M::MoveLeader | M::Snapshot => {
             (RequiredIdentity::Admin, DeferredCheck::Nothing)

@@ -123,6 +123,7 @@ impl SimpleTokens {
         for change in changes {
             match change {
                 TokenChange::Assigned { user, token } => table.insert(token, user, now + self.ttl),
+                TokenChange::Ended { token } => table.end_one(&token),
                 TokenChange::Forgotten { user } => table.end(|session| session.user == user),
                 TokenChange::AllForgotten => table.end(|_| true),
             }
@@ -233,7 +234,15 @@ impl Table {
         Some(receiver)
     }
 
-    /// The only way out of the table: threads keep sessions, and might extend one that nothing could end any more.
+    /// Like [`Self::end`], without a search through all sessions.
+    fn end_one(&mut self, token: &Token) {
+        if let Some(session) = self.sessions.remove(token) {
+            session.ended.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// A session leaves the table only as ended: threads keep sessions, and might extend one that nothing could end any
+    /// more.
     fn end(&mut self, ends: impl Fn(&Session) -> bool) {
         self.sessions.retain(|_, session| {
             let ended = ends(session);

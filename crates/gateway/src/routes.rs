@@ -57,6 +57,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("keys/revisions", "/kvorumpb.Keys/ListRevisions"),
     ("keys/leases", "/kvorumpb.Keys/FirstLeases"),
     ("keys/of-lease", "/kvorumpb.Keys/FirstLeaseKeys"),
+    ("sessions/log-out", "/kvorumpb.Sessions/LogOut"),
     ("diagnostics/activity", "/kvorumpb.Diagnostics/Activity"),
     ("diagnostics/slow-requests", "/kvorumpb.Diagnostics/SlowRequests"),
     ("diagnostics/diagnose", "/kvorumpb.Diagnostics/Diagnose"),

@@ -71,7 +71,7 @@ impl Route {
             M::Campaign | M::Leader | M::Proclaim | M::Resign | M::Lock | M::Unlock => forwarded,
 
             M::HealthCheck | M::HealthList | M::HealthWatch => return None,
-            M::ListFolder | M::ListRevisions | M::FirstLeases | M::FirstLeaseKeys => return None,
+            M::ListFolder | M::ListRevisions | M::FirstLeases | M::FirstLeaseKeys | M::LogOut => return None,
         })
     }
 }

@@ -75,6 +75,10 @@ pub enum TokenChange {
         user: Arc<str>,
         token: Token,
     },
+    /// One token becomes invalid, because its holder has logged out.
+    Ended {
+        token: Token,
+    },
     /// The user's tokens become invalid, because the user was deleted or has a new password.
     Forgotten {
         user: Arc<str>,

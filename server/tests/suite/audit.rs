@@ -9,8 +9,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use kvorum_api::etcdserverpb as pb;
+use kvorum_api::kvorumpb::LogOutRequest;
 use kvorum_api::kvorumpb::diagnostics_client::DiagnosticsClient;
 use kvorum_api::kvorumpb::keys_client::KeysClient;
+use kvorum_api::kvorumpb::sessions_client::SessionsClient;
 use kvorum_api::kvorumpb::{DiagnoseRequest, ListRevisionsRequest};
 use kvorum_api::mvccpb::event::EventType;
 use kvorum_embedded::{Cluster, Member};
@@ -314,6 +316,9 @@ fn refused_calls_and_logins_are_recorded_without_passwords() {
         let mut copy = tonic::Request::new(pb::SnapshotRequest {});
         copy.metadata_mut().insert("token", token.parse().expect("ASCII"));
         client.maintenance().snapshot(copy).await.expect_err("she is no administrator");
+        let mut logout = tonic::Request::new(LogOutRequest {});
+        logout.metadata_mut().insert("token", token.parse().expect("ASCII"));
+        SessionsClient::new(client.channel()).log_out(logout).await.expect("the token is valid");
         drop(member);
 
         let text = fs::read_to_string(&path).expect("readable");
@@ -328,6 +333,7 @@ fn refused_calls_and_logins_are_recorded_without_passwords() {
         }
         assert_eq!((&put["key"], &put["error"]), (&"forbidden".into(), &"etcdserver: permission denied".into()));
         assert_eq!(range["request"], "key:\"hidden\"");
+        assert!(lines.iter().any(|line| line["method"] == "LogOut" && line["user"] == "ann"), "{lines:#?}");
     });
 }
 

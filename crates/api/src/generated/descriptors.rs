@@ -412,12 +412,16 @@ static ETCDSERVERPB_REVISIONJUMPREQUEST: [FieldDescriptor; 3] = [FieldDescriptor
 impl Described for crate::etcdserverpb::RevisionJumpRequest { const FIELDS: Fields = &ETCDSERVERPB_REVISIONJUMPREQUEST; }
 static ETCDSERVERPB_EMPTYRESPONSE: [FieldDescriptor; 0] = [];
 impl Described for crate::etcdserverpb::EmptyResponse { const FIELDS: Fields = &ETCDSERVERPB_EMPTYRESPONSE; }
-static ETCDSERVERPB_INTERNALAUTHENTICATEREQUEST: [FieldDescriptor; 3] = [FieldDescriptor { number: 1, name: "name", json_name: "name", kind: Kind::Text, is_list: false, oneof: None }, FieldDescriptor { number: 2, name: "password", json_name: "password", kind: Kind::Text, is_list: false, oneof: None }, FieldDescriptor { number: 3, name: "simple_token", json_name: "simpleToken", kind: Kind::Text, is_list: false, oneof: None }];
+static ETCDSERVERPB_INTERNALAUTHENTICATEREQUEST: [FieldDescriptor; 4] = [FieldDescriptor { number: 1, name: "name", json_name: "name", kind: Kind::Text, is_list: false, oneof: None }, FieldDescriptor { number: 2, name: "password", json_name: "password", kind: Kind::Text, is_list: false, oneof: None }, FieldDescriptor { number: 3, name: "simple_token", json_name: "simpleToken", kind: Kind::Text, is_list: false, oneof: None }, FieldDescriptor { number: 100001, name: "ended_token", json_name: "endedToken", kind: Kind::Text, is_list: false, oneof: None }];
 impl Described for crate::etcdserverpb::InternalAuthenticateRequest { const FIELDS: Fields = &ETCDSERVERPB_INTERNALAUTHENTICATEREQUEST; }
 static WALPB_RECORD: [FieldDescriptor; 3] = [FieldDescriptor { number: 1, name: "type", json_name: "type", kind: Kind::Int64, is_list: false, oneof: None }, FieldDescriptor { number: 2, name: "crc", json_name: "crc", kind: Kind::Uint32, is_list: false, oneof: None }, FieldDescriptor { number: 3, name: "data", json_name: "data", kind: Kind::Bytes, is_list: false, oneof: None }];
 impl Described for crate::walpb::Record { const FIELDS: Fields = &WALPB_RECORD; }
 static WALPB_SNAPSHOT: [FieldDescriptor; 3] = [FieldDescriptor { number: 1, name: "index", json_name: "index", kind: Kind::Uint64, is_list: false, oneof: None }, FieldDescriptor { number: 2, name: "term", json_name: "term", kind: Kind::Uint64, is_list: false, oneof: None }, FieldDescriptor { number: 3, name: "conf_state", json_name: "confState", kind: Kind::Message(&RAFTPB_CONFSTATE), is_list: false, oneof: None }];
 impl Described for crate::walpb::Snapshot { const FIELDS: Fields = &WALPB_SNAPSHOT; }
+static KVORUMPB_LOGOUTREQUEST: [FieldDescriptor; 0] = [];
+impl Described for crate::kvorumpb::LogOutRequest { const FIELDS: Fields = &KVORUMPB_LOGOUTREQUEST; }
+static KVORUMPB_LOGOUTRESPONSE: [FieldDescriptor; 1] = [FieldDescriptor { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), is_list: false, oneof: None }];
+impl Described for crate::kvorumpb::LogOutResponse { const FIELDS: Fields = &KVORUMPB_LOGOUTRESPONSE; }
 static SNAPPB_SNAPSHOT: [FieldDescriptor; 2] = [FieldDescriptor { number: 1, name: "crc", json_name: "crc", kind: Kind::Uint32, is_list: false, oneof: None }, FieldDescriptor { number: 2, name: "data", json_name: "data", kind: Kind::Bytes, is_list: false, oneof: None }];
 impl Described for crate::snappb::Snapshot { const FIELDS: Fields = &SNAPPB_SNAPSHOT; }
 pub static METHODS: &[MethodDescriptor] = &[
@@ -479,4 +483,5 @@ pub static METHODS: &[MethodDescriptor] = &[
     MethodDescriptor { path: "/kvorumpb.Keys/FirstLeaseKeys", request: &KVORUMPB_FIRSTLEASEKEYSREQUEST, response: &KVORUMPB_FIRSTLEASEKEYSRESPONSE },
     MethodDescriptor { path: "/v3lockpb.Lock/Lock", request: &V3LOCKPB_LOCKREQUEST, response: &V3LOCKPB_LOCKRESPONSE },
     MethodDescriptor { path: "/v3lockpb.Lock/Unlock", request: &V3LOCKPB_UNLOCKREQUEST, response: &V3LOCKPB_UNLOCKRESPONSE },
+    MethodDescriptor { path: "/kvorumpb.Sessions/LogOut", request: &KVORUMPB_LOGOUTREQUEST, response: &KVORUMPB_LOGOUTRESPONSE },
 ];

@@ -5788,4 +5788,8 @@ pub struct InternalAuthenticateRequest {
     pub password: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub simple_token: ::prost::alloc::string::String,
+    /// Kvorum's own field, which makes the entry a logout of this token. The other fields are then empty, so a member that
+    /// does not know the field applies a failed login, which changes nothing.
+    #[prost(string, tag = "100001")]
+    pub ended_token: ::prost::alloc::string::String,
 }

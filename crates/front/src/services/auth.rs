@@ -11,6 +11,7 @@ use kvorum_api::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthStatusRequest, AuthenticateRequest, InternalAuthenticateRequest,
     InternalRaftRequest,
 };
+use kvorum_api::kvorumpb::{LogOutRequest, LogOutResponse};
 use kvorum_api::{Code, EtcdError};
 use kvorum_auth::{Authenticator, Signer, passwords};
 use kvorum_member::core::Core;
@@ -21,12 +22,14 @@ use kvorum_store::{AUTH_NAME_BYTES_MAX, Applied, Reply, Token, TokenChange};
 use crate::limits::{LOGGED_NAME_CHARACTERS_MAX, LOGIN_ATTEMPTS_MAX};
 use crate::services::routes::AuthMethod;
 use crate::thread::linearize;
-use crate::transport::{Call, Status, decode, frame_of_reply};
+use crate::transport::{Call, Status, decode, frame_of, frame_of_reply};
 
 /// etcd's error for a password login of a user without a password; it is not in its error table.
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
 
 const REQUIRED: &str = "authentication cannot be disabled, because this member runs with --require-auth";
+
+const NO_SIMPLE_TOKEN: &str = "only a simple token can be revoked; a JSON Web Token is valid until its ttl ends";
 
 /// Answers a call of the Auth service.
 pub async fn answer(
@@ -44,6 +47,7 @@ pub async fn answer(
     }
     let mut request = match method {
         M::Authenticate => return authenticate(core, call, message).await,
+        M::LogOut => return log_out(core, call, message).await,
         M::AuthStatus => return status(core, message).await,
         M::AuthEnable => request!(auth_enable),
         M::AuthDisable if core.config.requires_auth => return Err(Status::new(Code::FailedPrecondition, REQUIRED)),
@@ -172,8 +176,8 @@ async fn authenticate(core: &Core, call: &Call, message: Bytes) -> Result<Bytes,
             .inspect_err(|status| log_refused_login(&core.authenticator, &login.name, status))?;
         let request = InternalAuthenticateRequest {
             name: login.name.clone(),
-            password: String::new(),
             simple_token: core.authenticator.token_prefix(),
+            ..InternalAuthenticateRequest::default()
         };
         let request = InternalRaftRequest { authenticate: Some(request), ..InternalRaftRequest::default() };
         let mut applied = core.propose(request).await?;
@@ -208,6 +212,22 @@ async fn authenticate_locally(core: &Core, call: &Call, login: &AuthenticateRequ
     let mut applied = Applied { reply, revision: core.reader.revision(), pending: None };
     sign(&core.authenticator, &login.name, &mut applied).await?;
     Ok(frame(core, &applied))
+}
+
+/// Proposes the end of the caller's token, so that every member forgets it. The token has been verified.
+async fn log_out(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Status> {
+    let LogOutRequest {} = decode(&message)?;
+    if !core.reader.auth().is_enabled() {
+        return Err(EtcdError::AuthNotEnabled.into());
+    }
+    let (Signer::Log, Some(token)) = (core.authenticator.signer(), call.credentials.token()) else {
+        return Err(Status::new(Code::FailedPrecondition, NO_SIMPLE_TOKEN));
+    };
+
+    let logout = InternalAuthenticateRequest { ended_token: token.into(), ..InternalAuthenticateRequest::default() };
+    let request = InternalRaftRequest { authenticate: Some(logout), ..InternalRaftRequest::default() };
+    core.propose_for(call.identity.as_ref(), None, request).await?;
+    Ok(frame_of(&LogOutResponse { header: core.current_header() }))
 }
 
 async fn check_password(

@@ -36,7 +36,7 @@ routes! {
 
     /// The methods of the Auth service. Each call runs in a task of its own.
     Auth(AuthMethod) {
-        Authenticate, AuthStatus, AuthEnable, AuthDisable,
+        Authenticate, LogOut, AuthStatus, AuthEnable, AuthDisable,
         UserAdd, UserChangePassword, UserDelete, UserGet, UserGrantRole, UserList, UserRevokeRole,
         RoleAdd, RoleDelete, RoleGet, RoleGrantPermission, RoleList, RoleRevokePermission,
     }

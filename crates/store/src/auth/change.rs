@@ -36,6 +36,10 @@ impl Writer {
         caller: Caller<'_>,
         effects: &mut Effects,
     ) -> Option<Result<Reply, EntryError>> {
+        if let Some(logout) = request.authenticate.as_ref().filter(|login| !login.ended_token.is_empty()) {
+            effects.tokens.push(TokenChange::Ended { token: Token(logout.ended_token.as_str().into()) });
+            return Some(Ok(Reply::Empty));
+        }
         if let Some(login) = &request.authenticate {
             return Some(self.authenticate(position, login, effects));
         }

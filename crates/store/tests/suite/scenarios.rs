@@ -233,6 +233,7 @@ impl Scenario {
         for change in &effects.tokens {
             match change {
                 TokenChange::Assigned { user, token } => write!(text, "\n{user} has {}", token.0),
+                TokenChange::Ended { token } => write!(text, "\nnobody has {}", token.0),
                 TokenChange::Forgotten { user } => write!(text, "\n{user} has no tokens"),
                 TokenChange::AllForgotten => write!(text, "\nnobody has tokens"),
             }

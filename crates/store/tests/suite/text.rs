@@ -192,7 +192,7 @@ pub fn auth(words: &[&str]) -> InternalRaftRequest {
         ("auth", "login") => {
             let simple_token = "token".to_owned();
             request.authenticate =
-                Some(InternalAuthenticateRequest { name: name(), simple_token, password: String::new() });
+                Some(InternalAuthenticateRequest { name: name(), simple_token, ..Default::default() });
         }
         ("user", "add") => {
             let no_password = word(3) == "nopassword";

@@ -81,6 +81,7 @@ impl Content {
                 Some(MemberChange::Update { .. }) => "MemberUpdate",
                 None => "MemberChange",
             },
+            Self::Request { request: Some(request), .. } if is_logout(request) => "LogOut",
             Self::Request { kind, .. } => kind.name(),
         }
     }
@@ -89,10 +90,15 @@ impl Content {
     pub fn write(&self, line: &mut Object<'_>) {
         match self {
             Self::MemberChange { change: Some(change), .. } => write_member_change(change, line),
-            Self::Request { request: Some(request), .. } => write_request(request, line),
+            Self::Request { request: Some(request), .. } if !is_logout(request) => write_request(request, line),
             _ => {}
         }
     }
+}
+
+/// In the log, a logout has the form of a login without a name.
+fn is_logout(request: &InternalRaftRequest) -> bool {
+    request.authenticate.as_ref().is_some_and(|login| !login.ended_token.is_empty())
 }
 
 /// Reads the header of an encoded request, and skips all else.

@@ -257,6 +257,7 @@ fn matrix() -> Vec<(GrpcMethod, Vec<u8>, &'static str)> {
         (M::MoveLeader, pb::MoveLeaderRequest { target_id: 1 }.encode_to_vec(), ADMIN),
         (M::Downgrade, pb::DowngradeRequest { version: name("x"), ..Default::default() }.encode_to_vec(), ADMIN),
         (M::Authenticate, pb::AuthenticateRequest { name: name("nobody"), password: name("x") }.encode_to_vec(), OPEN),
+        (M::LogOut, Vec::new(), ANY_USER),
         (M::AuthStatus, Vec::new(), ANYBODY),
         (M::UserAdd, pb::AuthUserAddRequest { name: name("root"), ..Default::default() }.encode_to_vec(), ADMIN),
         (M::UserDelete, pb::AuthUserDeleteRequest { name: name("root") }.encode_to_vec(), ADMIN),
@@ -431,6 +432,29 @@ fn every_method_of_the_protocol_is_listed() {
         }
     }
     assert!(count >= 49, "{count} methods were found");
+}
+
+#[test]
+fn a_logout_ends_a_simple_token_and_admits_that_it_cannot_end_a_jwt() {
+    run(async {
+        for (configure, is_simple) in [(with_fast_bcrypt as fn(&mut Config), true), (with_jwt, false)] {
+            let member = start_with(configure);
+            let client = member.client();
+            client.add_test_users().await;
+            client.enable_auth().await;
+            let token = client.login("writer").await.expect("a login");
+            let other = client.login("writer").await.expect("a login");
+            client.put_as(&token, "k").await.expect("the token is valid");
+
+            let logout = call(&client, GrpcMethod::LogOut, Some(&token), &[]).await;
+            assert_eq!(
+                logout.err().map(|status| status.code()),
+                (!is_simple).then_some(tonic::Code::FailedPrecondition)
+            );
+            assert_eq!(client.put_as(&token, "k").await.is_err(), is_simple);
+            client.put_as(&other, "k").await.expect("the user's other token stays valid");
+        }
+    });
 }
 
 #[test]

@@ -4,6 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kvorum_api::kvorumpb::LogOutRequest;
+use kvorum_api::kvorumpb::sessions_client::SessionsClient;
 use kvorum_api::{EtcdError, etcdserverpb as pb};
 use kvorum_interop::random::Random;
 use kvorum_testkit::client::{key_range, put};
@@ -96,6 +98,32 @@ fn a_single_member_revives_no_expired_token() {
         tokio::time::sleep(Duration::from_millis(1_100)).await;
         member.restart().expect("the member starts");
         assert!(!accepts(&member.client(), &token).await);
+    });
+}
+
+/// The member of etcd must survive the entry, and is the one that still accepts the token.
+#[test]
+fn a_logout_ends_one_token_at_all_members_of_kvorum() {
+    let Some(etcd) = tools::or_skip(tools::etcd()) else { return };
+    let kvorum = Program::new("kvorum", &tools::kvorum());
+    run(async {
+        let cluster = Cluster::bootstrap(&[&kvorum, &kvorum, &Program::new("etcd", &etcd)], &["--bcrypt-cost=4"]).await;
+        let first = cluster.client(0);
+        add_user(&first, "root", "").await;
+        first.auth().auth_enable(pb::AuthEnableRequest {}).await.expect("root exists");
+        let ended = log_in(&first, "root").await;
+        let other = log_in(&first, "root").await;
+        let acceptance = async |member| {
+            let client = cluster.client(member);
+            client.kv().put(as_user(put("key", ""), &other)).await.expect("the other token stays valid");
+            accepts(&client, &ended).await
+        };
+        assert_eq!([acceptance(0).await, acceptance(1).await, acceptance(2).await], [true; 3]);
+
+        let mut sessions = SessionsClient::new(first.channel());
+        sessions.log_out(as_user(LogOutRequest {}, &ended)).await.expect("a simple token can be ended");
+        assert!(!accepts(&first, &ended).await);
+        assert_eq!([acceptance(1).await, acceptance(2).await], [false, true]);
     });
 }
 
