@@ -39,31 +39,46 @@ impl File {
     }
 }
 
-/// Copies a file without the spaces at the beginning of its lines, and returns the length of the copy. So no string in
-/// a script may depend on such spaces.
-const fn copy_unindented(file: &[u8], copy: &mut [u8]) -> usize {
-    let (mut read, mut written) = (0, 0);
-    let mut is_indentation = true;
-    while read < file.len() {
-        let byte = file[read];
-        if !is_indentation || byte != b' ' {
-            copy[written] = byte;
-            written += 1;
-            is_indentation = byte == b'\n';
-        }
-        read += 1;
+/// Copies a file without the spaces and comments at the beginning of its lines, and returns the length of the copy. So
+/// no string in a script may have a line that begins with these.
+const fn copy_stripped(mut file: &[u8], copy: &mut [u8]) -> usize {
+    #[derive(Clone, Copy)]
+    enum Place {
+        LineStart,
+        Code,
+        LineComment,
+        BlockComment,
     }
-    written
+
+    let mut written = 0;
+    let mut place = Place::LineStart;
+    loop {
+        (place, file) = match (place, file) {
+            (_, []) => return written,
+            (Place::LineStart, [b' ', rest @ ..]) | (Place::LineComment, [b'\n', rest @ ..]) => {
+                (Place::LineStart, rest)
+            }
+            (Place::LineStart, [b'/', b'/', rest @ ..]) => (Place::LineComment, rest),
+            (Place::LineStart, [b'/', b'*', rest @ ..]) => (Place::BlockComment, rest),
+            (Place::BlockComment, [b'*', b'/', rest @ ..]) => (Place::LineStart, rest),
+            (Place::LineComment | Place::BlockComment, [_, rest @ ..]) => (place, rest),
+            (Place::LineStart | Place::Code, [byte, rest @ ..]) => {
+                copy[written] = *byte;
+                written += 1;
+                (if *byte == b'\n' { Place::LineStart } else { Place::Code }, rest)
+            }
+        };
+    }
 }
 
-/// The text of a file of the page. The compiler removes its indentation, which is a twentieth of the page.
-macro_rules! unindented {
+/// The text of a file of the page. The compiler removes its indentation and most comments.
+macro_rules! stripped {
     ($name:literal) => {{
         const FILE: &[u8] = include_bytes!(concat!("page/", $name));
-        const LENGTH: usize = copy_unindented(FILE, &mut [0; FILE.len()]);
+        const LENGTH: usize = copy_stripped(FILE, &mut [0; FILE.len()]);
         static COPY: [u8; LENGTH] = {
             let mut copy = [0; LENGTH];
-            copy_unindented(FILE, &mut copy);
+            copy_stripped(FILE, &mut copy);
             copy
         };
         std::str::from_utf8(&COPY).expect("the files are UTF-8")
@@ -72,7 +87,7 @@ macro_rules! unindented {
 
 macro_rules! files {
     ($($content_type:ident $name:literal,)*) => {
-        LazyLock::new(|| vec![$(File::new($name, $content_type, unindented!($name)),)*])
+        LazyLock::new(|| vec![$(File::new($name, $content_type, stripped!($name)),)*])
     };
 }
 
