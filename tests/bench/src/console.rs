@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::json::{JsonClient, base64};
 use crate::requests;
 
-/// As in `now.js`.
+/// As in `main.js` and `now.js`.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const POLLS_PER_DIAGNOSIS: u64 = 3;
 

@@ -18,6 +18,7 @@ import {
   picture,
   post,
   put,
+  server,
   sizes,
   users,
   visit,
@@ -266,7 +267,7 @@ async function opensWithTheLatestFacts(page) {
   assert.equal(await page.locator(".quota").first().textContent(), " 1.00 MB of 2.00 MB");
   await page.getByRole("cell", { name: "spaced\\x20" }).waitFor();
   await page.route("**/v3/diagnostics/activity", (route) => route.abort());
-  await sentence.waitFor({ state: "detached" });
+  await sentence.waitFor({ state: "hidden" });
   await page.unrouteAll({ behavior: "wait" });
   await visit(page, "users");
 }
@@ -328,7 +329,8 @@ async function createsKeyThatLooksLikeFlag(page, token) {
   await page.getByRole("button", { name: "jobs/" }).waitFor();
   await page.getByRole("button", { name: "New key…" }).click();
   await page.getByRole("textbox", { name: "Key" }).fill(key);
-  assert.equal(await command(), `printf '%s\\n' 'mod("${key}") = "0"' '' 'put -- "${key}" ""' '' '' | kvorumctl txn`);
+  const request = `printf '%s\\n' 'mod("${key}") = "0"' '' 'put -- "${key}" ""' '' ''`;
+  assert.equal(await command(), `${request} | KVORUMCTL_ENDPOINTS=${server} kvorumctl txn`);
   await page.getByRole("button", { name: "Create key" }).click();
   await page.getByRole("link", { name: key }).waitFor();
   await page.getByRole("button", { name: "Delete…" }).click();

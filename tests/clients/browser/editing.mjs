@@ -542,7 +542,7 @@ test("an export has the bytes of one revision, and an import brings them back", 
   await openFolder("move/");
   let calls = 0;
   await page.route("**/v3/kv/range", async (route) => {
-    if (++calls === 2) await put("move/00199", "during the export");
+    if (route.request().postDataJSON().limit && ++calls === 2) await put("move/00199", "during the export");
     await route.continue();
   });
   const download = page.waitForEvent("download");

@@ -113,6 +113,16 @@ test("an offered command reaches the cluster of the tool", async () => {
   assert.equal(await stored("app/config"), base64("two  spaces"));
 });
 
+test("the tree and a folder's size follow etcd", async () => {
+  await visit(page, "keys/app/?folder");
+  await see(/^1 key$/);
+  await put("app/added", "1");
+  await see(/^2 keys$/);
+  await page.locator(".side").getByRole("link", { name: "added" }).waitFor();
+  await press("Show what takes the space");
+  await see("31 B in 2 keys");
+});
+
 test("leases, users and members work", async () => {
   const submit = async (name) => {
     await press(name);

@@ -1,11 +1,30 @@
 // Calls the JSON gateway of the member that served this page, as the user who logged in. If `kvorumctl console` served it, the
 // calls go there, and have the rights of the tool's user.
 
+import { isTyping } from "./dom.js";
+
 const gateway = new URL("../v3/", import.meta.url);
 
 export const isTool = "tool" in document.documentElement.dataset;
 
-export const UNREACHABLE = isTool ? "kvorumctl console cannot be reached. Has it ended?" : "The member cannot be reached.";
+const ELSEWHERE = "Open the console of another member, or run kvorumctl why.";
+
+export const UNREACHABLE = isTool
+  ? "kvorumctl console cannot be reached. Has it ended?"
+  : `The member cannot be reached. ${ELSEWHERE}`;
+
+const OLD_REVISION = "revision of auth store is old";
+/** A JWT has three parts. */
+const isSimple = (token) => token?.split(".").length === 2;
+
+const EXPIRED_WHILE_TYPING = "Your login has expired. What you have typed is kept, and you can log in when you submit it.";
+
+export const NO_QUORUM = "The cluster does not answer: it may have lost its quorum. The screen Now says why.";
+
+/** etcd's errors for that. Their codes have other meanings too, such as a change of members that is unsafe. */
+const QUORUM_ERRORS = /etcdserver: (no leader|leader changed|request timed out)|context deadline exceeded/;
+
+export const inPlainWords = (message) => (QUORUM_ERRORS.test(message) ? NO_QUORUM : message);
 
 /** gRPC's codes for errors that the console handles. */
 export const Code = {
@@ -23,6 +42,9 @@ export const Code = {
 /** How long the page waits for the leader when it opens. A member takes a while to notice that its leader is gone. */
 const LEADER_SECONDS_MAX = 4;
 
+/** How often users and roles are read from etcd, where even asking whether they have changed writes to the log. */
+const ETCD_AUTH_MILLISECONDS = 60_000;
+
 export class CallError extends Error {
   constructor(message, code) {
     super(message);
@@ -39,18 +61,22 @@ const storage = { user: "kvorum-user", token: "kvorum-token" };
 const TOOL_STORAGE = "kvorumctl-session";
 let toolToken = isTool ? localStorage.getItem(TOOL_STORAGE) : null;
 
+const ownEndpoint = `${location.protocol}//${location.hostname}:${location.port || (location.protocol === "https:" ? 443 : 80)}`;
+
 export const session = {
   /** False if the cluster has no authentication: then every client may do everything. */
   required: false,
   /** Whether the user has the role root. */
   isRoot: false,
   roles: [],
-  /** True if no leader answered when the session began. Then `roles` is not known. */
+  /** Those of all these roles, unless one is root. */
+  permissions: [],
+  /** True if no leader answered when the session began. Then `roles` and `permissions` are not known. */
   isProvisional: false,
   /** False for etcd. */
   hasDiagnostics: true,
-  /** What `kvorumctl console` was started with. */
-  tool: { user: "", endpoints: [], variables: {} },
+  /** What `kvorumctl console` was started with. A member's page has that member as its endpoint. */
+  tool: { user: "", endpoints: [ownEndpoint], variables: {} },
   get user() {
     return isTool ? this.tool.user : sessionStorage.getItem(storage.user);
   },
@@ -88,21 +114,31 @@ export async function call(path, request = {}, options = {}) {
     text = await (bytesMax === Infinity ? response.text() : readAtMost(response, bytesMax));
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new CallError(error.name === "TimeoutError" ? "The member does not answer." : UNREACHABLE);
+    throw new CallError(error.name === "TimeoutError" ? `The member does not answer. ${ELSEWHERE}` : UNREACHABLE);
   }
   if (text === null) throw new CallError("The reply is too large.", Code.exhausted);
   const reply = parse(text);
   if (response.ok && reply) return reply;
   const error = new CallError(reply?.message ?? (text.trim() || `HTTP status ${response.status}`), reply?.code);
-  if (path !== "auth/authenticate" && checkLogin(token, error)) {
-    throw new CallError("Your login had expired, so the request was refused. Try again.", Code.unauthenticated);
+  error.message = inPlainWords(error.message);
+  // A simple token outlasts a change of users or roles. Only a call that was under way is refused, before it has any effect.
+  if (error.message.includes(OLD_REVISION) && !isTool && isSimple(token)) return call(path, request, options);
+  if (path === "auth/authenticate" || !needsLogin(token, error)) throw error;
+
+  // Only the calls of views have a signal. They come unasked, so they must not take the keyboard from somebody who types.
+  if (signal && isTyping()) throw new CallError(EXPIRED_WHILE_TYPING, Code.unauthenticated);
+  if (token === session.token) {
+    const { user } = session;
+    session.required = true;
+    forget();
+    lostSession(user);
   }
-  throw error;
+  throw new CallError("Your login had expired, so the request was refused. Try again.", Code.unauthenticated);
 }
 
-let staleRead = () => {};
+let staleRead = (_isStale) => {};
 
-/** Sets what happens when `read` has returned keys that may be stale. */
+/** Sets what is told whether the keys that `read` has returned may be stale. */
 export const onStaleRead = (handler) => (staleRead = handler);
 
 /**
@@ -111,12 +147,14 @@ export const onStaleRead = (handler) => (staleRead = handler);
  */
 export async function read(path, request, options) {
   try {
-    return await call(path, request, { ...options, needsLeader: true });
+    const reply = await call(path, request, { ...options, needsLeader: true });
+    staleRead(false);
+    return reply;
   } catch (error) {
     // A leader that has just lost its quorum lets the read time out.
     if (error.code !== Code.unavailable && error.code !== Code.deadlineExceeded) throw error;
     const reply = await call(path, { ...request, serializable: true }, options);
-    staleRead();
+    staleRead(true);
     return reply;
   }
 }
@@ -149,25 +187,13 @@ async function readAtMost(response, bytesMax) {
   return null;
 }
 
-/** Returns whether an error means that this token has expired. If it is still in use, the session ends. */
-export function checkLogin(token, error) {
-  const { code, message } = error;
+/** Whether an error means that this token has expired, or that authentication has just been enabled. */
+function needsLogin(token, { code, message }) {
   // The tool logs in again by itself.
   if (isTool) return false;
-  if (!session.required && session.isRoot && message.includes("user name is empty")) {
-    session.required = true;
-    lostSession(null);
-    return true;
-  }
-  // A watch is refused without a code. A JWT is also outdated by any change of users or roles.
-  if (!token || !(code === Code.unauthenticated || /invalid auth token|revision of auth store is old/.test(message)))
-    return false;
-  if (token === session.token) {
-    const { user } = session;
-    forget();
-    lostSession(user);
-  }
-  return true;
+  if (!token) return !session.required && session.isRoot && message.includes("user name is empty");
+  // A JWT is also outdated by any change of users or roles.
+  return code === Code.unauthenticated || message.includes(OLD_REVISION);
 }
 
 function parse(text) {
@@ -220,7 +246,8 @@ async function beginInTool() {
   const described = await call("console/session", {}, { seconds: 30 }).catch((error) => {
     throw (error.code === Code.unauthenticated && refusal) || error;
   });
-  Object.assign(session, described);
+  const permissions = await readPermissions(described.roles);
+  Object.assign(session, described, { permissions });
   return false;
 }
 
@@ -239,9 +266,22 @@ async function beginWithLeader() {
   }
   if (!session.user) return true;
   const { roles = [] } = await call("auth/user/get", { name: session.user }, options);
-  session.roles = roles;
-  session.isRoot = roles.includes("root");
+  const permissions = await readPermissions(roles);
+  Object.assign(session, { roles, permissions, isRoot: roles.includes("root") });
   return false;
+}
+
+async function readPermissions(roles) {
+  if (roles.includes("root")) return [];
+  const replies = await Promise.all(roles.map((role) => call("auth/role/get", { role }, { needsLeader: true })));
+  return replies.flatMap(({ perm = [] }) => perm);
+}
+
+/** A text that changes whenever users, roles or permissions do. Reading these themselves writes entries to the log. */
+export async function readAuthVersion(signal) {
+  if (!session.hasDiagnostics) return String(Math.floor(Date.now() / ETCD_AUTH_MILLISECONDS));
+  const { enabled, authRevision } = await call("auth/status", {}, { signal, needsLeader: true, seconds: LEADER_SECONDS_MAX });
+  return `${enabled} ${authRevision}`;
 }
 
 /** The diagnosis needs no leader, and only administrators get it: its refusal tells what the user may do. */
@@ -258,20 +298,16 @@ async function beginWithoutLeader() {
   return session.required && !session.user;
 }
 
-/** The roles of the user, also in a provisional session, where this fails until there is a leader. */
-export async function readOwnRoles(signal) {
-  if (!session.isProvisional) return session.roles;
-  const { roles = [] } = await call("auth/user/get", { name: session.user }, { signal, needsLeader: true });
-  return roles;
-}
-
 export async function logIn(name, password) {
   const { token } = await call("auth/authenticate", { name, password }, { needsLeader: true });
   sessionStorage.setItem(storage.token, token);
   sessionStorage.setItem(storage.user, name);
 }
 
-export function logOut() {
+/** Forgets the token at once, and fails unless the cluster has revoked it too. */
+export async function logOut() {
+  const headers = { authorization: session.token };
   forget();
   lostSession();
+  await call("sessions/log-out", {}, { headers, needsLeader: true });
 }

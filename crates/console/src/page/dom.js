@@ -108,3 +108,6 @@ export const errorBox = (error) => alertBox(error.message);
 
 /** Shows that work is under way, but only if it takes long enough to notice. */
 export const waiting = () => h("p", { class: "waiting", role: "status" }, "Loading…");
+
+/** Whether a dialog or the editor is open. */
+export const isTyping = () => document.querySelector("dialog[open], .editor") !== null;

@@ -72,7 +72,8 @@ function valueField(id, initial, expected) {
 export function editor(key, opened, close) {
   const { source, kind } = decode(opened.value);
   const field = valueField("value", source ?? "", () => (kind === "JSON" || kind === "YAML" ? kind : languageOf(printable(key))));
-  const problem = h("div", {});
+  const hasLease = number(opened.lease) !== 0;
+  const problem = h("div", {}, hasLease && h("p", { class: "quiet" }, "The key keeps its lease, and is deleted when that ends."));
   const command = commandBox();
   const button = h("button", { class: "primary" }, "Save");
   let revision = opened.mod_revision;
@@ -84,7 +85,9 @@ export function editor(key, opened, close) {
     const keep = () => {
       revision = newer?.mod_revision ?? "0";
       const text = newer ? `Save now replaces revision ${integer(revision)}.` : "Save now creates the key again.";
-      replace(problem, h("p", { class: "message", role: "status" }, text));
+      const isLost = hasLease && number(newer?.lease) === 0;
+      const loss = isLost && h("p", { class: "message warn" }, "The key is then without a lease, and will never expire.");
+      replace(problem, h("p", { class: "message", role: "status" }, text), loss);
       showCommand();
     };
     replace(

@@ -1,6 +1,7 @@
 // The findings of the diagnosis: each with its cause, its steps, and commands to copy.
 
 import { h } from "./dom.js";
+import { kvorumctl } from "./format.js";
 
 /** @typedef {{ severity?: string, cause?: string, summary?: string, advice?: string, member_id?: string }} Finding */
 
@@ -49,7 +50,8 @@ export const withCode = (text, show = (part) => h("code", {}, part)) =>
 
 /** @param {string} text */
 function command(text) {
-  const code = h("code", {}, text);
+  const line = text.replace(/^kvorumctl(?= )(?!.* --endpoints)/, () => kvorumctl());
+  const code = h("code", {}, line);
   const copy = () => {
     getSelection()?.selectAllChildren(code);
     // A page without TLS has no `navigator.clipboard`.

@@ -1,14 +1,16 @@
-// All keys with a prefix: their changes as they happen, a search, export, import and deletion.
+// All keys with a prefix: their size, their changes as they happen, a search, export, import and deletion.
 
 import { NAMES_SHOWN, nameList, openAction } from "./actions.js";
-import { Code, read } from "./api.js";
+import { Code, NO_QUORUM, read, session } from "./api.js";
 import { fromBase64, printable } from "./bytes.js";
 import { transact } from "./change.js";
 import { alertBox, h, keepFocus, panel, replace, table } from "./dom.js";
+import { successive } from "./follow.js";
 import { integer, keyCount, number, size } from "./format.js";
-import { covers, overlaps, readRights } from "./rights.js";
+import { covers, overlaps, rights } from "./rights.js";
 import { rangeOf } from "./scan.js";
 import { searchResults } from "./search.js";
+import { sizePanel } from "./sizes.js";
 import { exportKeys, planImport } from "./transfer.js";
 import { backLink, keyLink } from "./tree.js";
 import { throttled, watch } from "./watch.js";
@@ -24,10 +26,11 @@ const DELETED_KEYS_MAX = 100_000;
  * Fills `detail`. Calls `changed` when keys appear or disappear.
  * @param {HTMLElement} detail
  * @param {Uint8Array} prefix
+ * @param {string} separator
  * @param {AbortSignal} signal
  * @param {() => Promise<unknown>} changed
  */
-export async function showFolder(detail, prefix, signal, changed) {
+export function showFolder(detail, prefix, separator, signal, changed) {
   const outcome = h("div", { class: "outcome", role: "status" });
   /** @type {Report} */
   const report = (text, isBad) => replace(outcome, text && h("p", { class: isBad ? "message bad" : "message" }, text));
@@ -63,19 +66,19 @@ export async function showFolder(detail, prefix, signal, changed) {
   );
   const range = rangeOf(prefix);
   replace(detail, backLink(), heading, buttons, outcome);
-  const rights = await readRights(signal).catch((error) => report(error.message, true));
-  if (!rights || signal.aborted) return;
-  if (!covers(rights.readable, range)) return report(NOT_READABLE);
+  if (session.isProvisional && !session.isRoot) return report(NO_QUORUM, true);
+  const { readable, writable } = rights();
+  if (!covers(readable, range)) return report(NOT_READABLE);
   replace(
     buttons,
     h("button", { onclick: () => begin(() => exportKeys(prefix, signal, report)) }, "Export"),
-    overlaps(rights.writable, range) && h("button", { onclick: () => file.click() }, "Import…"),
+    overlaps(writable, range) && h("button", { onclick: () => file.click() }, "Import…"),
     prefix.length > 0 &&
-      covers(rights.writable, range) &&
+      covers(writable, range) &&
       h("button", { class: "danger", onclick: () => begin(() => planDeletion(prefix, signal, report)) }, "Delete folder…"),
     file,
   );
-  detail.append(search(prefix, signal), liveChanges(prefix, signal, update));
+  detail.append(sizePanel(prefix, separator, signal), search(prefix, signal), liveChanges(prefix, signal, update));
 }
 
 /**
@@ -125,13 +128,10 @@ function search(prefix, signal) {
     placeholder: "Text in names or values",
   });
   const results = h("div", {});
-  let searching = new AbortController();
-  signal.addEventListener("abort", () => searching.abort());
+  const next = successive(signal);
   const submit = (/** @type {Event} */ event) => {
     event.preventDefault();
-    searching.abort();
-    searching = new AbortController();
-    replace(results, searchResults([rangeOf(prefix)], text.value, true, searching.signal));
+    replace(results, searchResults([rangeOf(prefix)], text.value, true, next()));
   };
   return panel("Find in these keys", h("form", { class: "search", onsubmit: submit }, text, h("button", {}, "Find")), results);
 }

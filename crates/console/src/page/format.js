@@ -49,7 +49,7 @@ export const identifier = (decimal) => BigInt.asUintN(64, BigInt(decimal ?? 0)).
 
 /** How a command begins that reaches the same cluster as this page. Flags would be refused where ETCDCTL_ variables are set. */
 export function kvorumctl(more = {}) {
-  const variables = Object.entries({ ...session.tool.variables, ...more });
+  const variables = Object.entries({ ENDPOINTS: session.tool.endpoints.join(","), ...session.tool.variables, ...more });
   return `${variables.map(([name, value]) => `KVORUMCTL_${name}=${quote(value)} `).join("")}kvorumctl`;
 }
 

@@ -3,14 +3,12 @@
 import { send, session } from "./api.js";
 import { h, replace } from "./dom.js";
 import { presentAndEnded } from "./findings.js";
-import { poll } from "./poll.js";
+import { follow } from "./follow.js";
 
 /**
  * @typedef {{ severity?: string, cause: string, member_id?: string }} Finding
  * @typedef {{ members?: import("./reach.js").Member[], findings?: Finding[], ended_findings?: number } | null} Diagnosis
  */
-
-const POLL_MILLISECONDS = 15_000;
 
 const hasDiagnosis = () => session.isRoot && session.hasDiagnostics;
 
@@ -49,11 +47,12 @@ export function stateOf(id, role, wasAsked, diagnosis) {
 export function showHealth(element, signal) {
   signal.addEventListener("abort", () => replace(element));
   if (!hasDiagnosis()) return;
-  poll(POLL_MILLISECONDS, signal, async () => {
+  const { refresh } = follow(element, signal, async () => {
     const diagnosis = await readDiagnosis(signal);
     if (signal.aborted) return;
     const sick = diagnosis?.members?.filter(({ member_id }) => problemOf(member_id, diagnosis));
     const text = sick?.map(({ member_id, name }) => `${name}: ${problemOf(member_id, diagnosis)}`).join(", ") ?? "Health unknown";
     replace(element, h("span", { class: text ? "state bad" : "state good" }, text || "All members healthy"));
   });
+  refresh();
 }

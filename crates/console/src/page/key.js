@@ -1,17 +1,19 @@
 // One key: its value, its history with the differences between any two revisions, and changes to it.
 
 import { openAction } from "./actions.js";
-import { Code, read } from "./api.js";
+import { read } from "./api.js";
 import { fromBase64, printable, toBase64 } from "./bytes.js";
-import { alertBox, h, replace, waiting } from "./dom.js";
+import { h, replace, waiting } from "./dom.js";
 import { deletion, editor, restoration } from "./editor.js";
+import { follow } from "./follow.js";
 import { identifier, integer, number, size } from "./format.js";
-import { covers, readRights } from "./rights.js";
+import { covers, rights } from "./rights.js";
 import { backLink } from "./tree.js";
 import { decode, differenceBlock, textBlock, valueBlock } from "./values.js";
 import { throttled, watch } from "./watch.js";
 
 const REVISIONS_PER_PAGE = 10;
+const REFUSAL = "You may not read this key: none of your roles has the permission.";
 
 /** Fills `detail`, and follows the key until `signal`. Calls `changed` when the key appears or disappears. */
 export async function showKey(detail, key, signal, changed) {
@@ -22,7 +24,6 @@ export async function showKey(detail, key, signal, changed) {
   const use = () => (isInUse = true);
   const history = h("div", { onpointerdown: use, onfocusin: use, onwheel: use, onchange: use });
   let current;
-  let mayWrite = false;
   const exists = () => Boolean(current) && !current.isDeleted;
 
   const edit = () => {
@@ -37,11 +38,12 @@ export async function showKey(detail, key, signal, changed) {
     editButton.focus();
   };
   // A draft outlasts the deletion of its key.
-  const deleted = () => (isEditing ? inTurn(update) : reload());
+  const deleted = () => (isEditing ? view.refresh() : reload());
   const editButton = h("button", { onclick: edit }, "Edit");
   const deleteButton = h("button", { class: "danger", onclick: () => openAction(deletion(key, current, deleted)) }, "Delete…");
   const buttons = h("div", { class: "buttons" }, editButton, deleteButton);
   const draw = (revisions) => {
+    const mayWrite = covers(rights().writable, { key: toBase64(key) });
     const existed = exists();
     const isFirst = !summary.hasChildNodes();
     [current] = revisions.found;
@@ -57,16 +59,21 @@ export async function showKey(detail, key, signal, changed) {
     replace(history, current && historyOf(key, revisions, signal, restore));
     if (!isFirst && existed !== exists()) changed();
   };
-  const warn = (error) => replace(notice, h("p", { class: "message warn" }, `This may be out of date. ${refusal(error)}`));
-  // One read at a time, so that an older reply never replaces a newer one.
-  let reading = Promise.resolve();
-  const inTurn = (work) => (reading = reading.then(work).catch(warn));
-  const reload = () =>
-    inTurn(async () => {
-      const revisions = await readRevisions(key, 0, signal);
-      if (!isEditing) draw(revisions);
-    });
+  // Whether the next update reads the revisions even if the key is in use or unchanged.
+  let mustReload = true;
+  const reload = () => {
+    mustReload = true;
+    return view.refresh();
+  };
   const update = async () => {
+    if (mustReload) {
+      mustReload = false;
+      const revisions = await readRevisions(key, 0, signal).catch((error) => {
+        mustReload = true;
+        throw error;
+      });
+      return isEditing || draw(revisions);
+    }
     const { kvs: [stored] = [] } = await read("kv/range", { key: toBase64(key), keys_only: true }, { signal });
     if (stored?.mod_revision === (exists() ? current.mod_revision : undefined)) return replace(notice);
     const revisions = !isInUse && !isEditing && (await readRevisions(key, 0, signal));
@@ -75,28 +82,18 @@ export async function showKey(detail, key, signal, changed) {
     replace(notice, h("p", { class: "message warn" }, text, !isEditing && showButton));
   };
   const showButton = h("button", { class: "plain", onclick: reload }, "Show");
+  const body = h("div", {}, summary, h("div", { class: "toolbar" }, buttons, notice), history);
+  const view = follow(body, signal, update, { refusal: REFUSAL });
 
   // The previous key stays until there is something to show instead of it.
   const patience = setTimeout(() => signal.aborted || replace(detail, heading, waiting()), 100);
-  try {
-    mayWrite = covers((await readRights(signal)).writable, { key: toBase64(key) });
-    draw(await readRevisions(key, 0, signal));
-  } catch (error) {
-    if (!signal.aborted) replace(detail, backLink(), heading, alertBox(refusal(error)));
-    return;
-  } finally {
-    clearTimeout(patience);
-  }
+  await view.refresh();
+  clearTimeout(patience);
   if (signal.aborted) return;
-  replace(detail, backLink(), heading, summary, h("div", { class: "toolbar" }, buttons, notice), history);
-  watch({ key: toBase64(key) }, signal, {
-    changed: throttled(signal, () => inTurn(update)),
-    failed: (message) => warn({ message }),
-  });
+  replace(detail, backLink(), heading, view.notice, body);
+  // The watch only makes changes appear sooner, so its failure needs no message.
+  watch({ key: toBase64(key) }, signal, { changed: throttled(signal, view.refresh), failed: () => {} });
 }
-
-const refusal = (error) =>
-  error.code === Code.permissionDenied ? "You may not read this key: none of your roles has the permission." : error.message;
 
 function facts({ version, create_revision, mod_revision, lease, value }) {
   const { kind, isCrLf } = decode(value);

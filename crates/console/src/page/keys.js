@@ -2,17 +2,19 @@
 
 import { session } from "./api.js";
 import { openAction } from "./actions.js";
-import { describeRange, empty, equal, fromAddress, fromBase64, fromText, prefixEnd, toAddress } from "./bytes.js";
+import { describeRange, equal, fromAddress, fromBase64, fromText, prefixEnd, toAddress } from "./bytes.js";
 import { alertBox, h, replace } from "./dom.js";
 import { creation } from "./editor.js";
 import { showFolder } from "./folder.js";
+import { follow, storeRevision, successive } from "./follow.js";
 import { showKey } from "./key.js";
-import { covers, readRights } from "./rights.js";
+import { covers, overlaps, rights } from "./rights.js";
 import { rangeOf } from "./scan.js";
 import { searchResults } from "./search.js";
-import { FOLDER, folderAddress, folderLink, keyLink, markCurrent, tree, updateTree } from "./tree.js";
+import { FOLDER, folderAddress, folderLink, isIncomplete, keyLink, markCurrent, tree, updateTree } from "./tree.js";
 
 const SEARCH_DELAY_MILLISECONDS = 150;
+const HINT = "Choose a key, or type its whole name and press Enter. ⋯ beside a folder shows its size, and more.";
 
 export function showKeys(main, rest, signal) {
   const list = h("div", { class: "list" });
@@ -42,19 +44,24 @@ export function showKeys(main, rest, signal) {
   const all = h("a", { hidden: !session.isRoot });
   const create = h("button", { hidden: !session.isRoot, onclick: () => openAction(creation(prefix(), refresh)) }, "New key…");
   const [nextList, nextDetail] = [successive(signal), successive(signal)];
-  const refresh = async () => {
+  const refresh = () => {
     const listing = nextList();
+    const content = h("div", {});
     all.href = folderAddress(fromText(prefix()));
     replace(all, prefix() ? "All with this prefix" : "All keys");
     search.placeholder = search.ariaLabel = mode.value === "prefix" ? "Search by prefix" : "Search for a text";
     try {
-      const { readable, writable } = await readRights(listing);
+      const { readable, writable } = rights();
       all.hidden = !covers(readable, rangeOf(fromText(prefix())));
       create.hidden = writable.length === 0;
-      if (prefix() === search.value) showTree(list, search.value, fromText(separator.value), readable, listing);
-      else replace(list, searchResults(readable, search.value, mode.value === "value", listing));
+      if (prefix() !== search.value) return replace(list, searchResults(readable, search.value, mode.value === "value", listing));
+      showTree(content, search.value, fromText(separator.value), readable, listing);
+      const version = () => (isIncomplete(content) ? Date.now() : storeRevision(listing));
+      const view = follow(content, listing, () => updateTree(content), { version });
+      replace(list, view.notice, content);
+      view.refresh();
     } catch (error) {
-      if (!listing.aborted) replace(list, alertBox(error.message));
+      replace(list, alertBox(error.message));
     }
   };
   mode.addEventListener("change", refresh);
@@ -81,8 +88,11 @@ export function showKeys(main, rest, signal) {
     const showing = nextDetail();
     screen.classList.toggle("chosen", address !== "");
     markCurrent(list);
-    if (address === "") replace(detail, h("p", { class: "quiet" }, "Choose a key, or type its whole name and press Enter."));
-    else (suffix ? showFolder : showKey)(detail, key, showing, () => updateTree(list));
+    // The tree reports its errors when it next follows the cluster.
+    const changed = () => updateTree(list).catch(() => {});
+    if (address === "") replace(detail, h("p", { class: "quiet" }, HINT));
+    else if (suffix) showFolder(detail, key, separator.value, showing, changed);
+    else showKey(detail, key, showing, changed);
   };
 
   replace(
@@ -102,26 +112,15 @@ export function showKeys(main, rest, signal) {
   return choose;
 }
 
-/** Returns a function that gives out signals. Each ends with the next one, or with `signal`. */
-function successive(signal) {
-  let last = new AbortController();
-  signal.addEventListener("abort", () => last.abort());
-  return () => {
-    last.abort();
-    last = new AbortController();
-    if (signal.aborted) last.abort();
-    return last.signal;
-  };
-}
-
-/** Shows what begins with the searched text; without one, everything that the user may read. */
-function showTree(list, searched, separator, ranges, signal) {
-  if (searched || covers(ranges, rangeOf(empty))) {
-    return replace(list, tree(fromText(searched), separator, signal));
-  }
+/** Shows what begins with the searched text, as far as the user may read it. */
+function showTree(list, searched, separator, readable, signal) {
+  const wanted = rangeOf(fromText(searched));
+  if (covers(readable, wanted)) return replace(list, tree(fromText(searched), separator, signal));
+  const ranges = readable.filter((range) => overlaps([range], wanted));
+  const nothing = `${session.user} may read no keys${searched && " with this prefix"}.`;
   replace(
     list,
-    h("p", { class: "quiet" }, ranges.length ? `What ${session.user} may read:` : `${session.user} may read no keys.`),
+    h("p", { class: "quiet" }, ranges.length ? `What ${session.user} may read:` : nothing),
     ranges.map(({ key, range_end }) => {
       const [begin, end] = [fromBase64(key), fromBase64(range_end)];
       if (end.length === 0) return h("p", {}, keyLink(begin));

@@ -5,7 +5,7 @@ import { call } from "./api.js";
 import { fromBase64 } from "./bytes.js";
 import { h, panel, table } from "./dom.js";
 import { identifier, integer, keyCount, number, operands, seconds } from "./format.js";
-import { covers, readRights } from "./rights.js";
+import { covers, rights } from "./rights.js";
 import { refreshable, then } from "./screen.js";
 import { keyLink } from "./tree.js";
 
@@ -15,13 +15,13 @@ export function showLeases(main, chosen, signal) {
     "Leases",
     signal,
     (refresh) => (/^[0-9a-f]{1,16}$/.test(chosen) ? oneLease(chosen, signal, refresh) : allLeases(signal, refresh)),
-    "Leases name keys. You may not read all of these keys.",
+    { version: Date.now, refusal: "Leases name keys. You may not read all of these keys." },
   );
 }
 
 async function allLeases(signal, refresh) {
-  const { leases = [], count = 0 } = await call("keys/leases", {}, { signal });
-  const shown = await Promise.all(leases.map(({ ID }) => call("lease/timetolive", { ID }, { signal })));
+  const { leases = [], count = 0 } = await call("keys/leases", {}, { signal, needsLeader: true });
+  const shown = await Promise.all(leases.map(({ ID }) => call("lease/timetolive", { ID }, { signal, needsLeader: true })));
   const expires = ({ TTL }) => (number(TTL) < 0 ? "expired" : `in ${seconds(TTL)}`);
   return panel(
     `Leases: ${integer(count)}`,
@@ -42,11 +42,11 @@ async function allLeases(signal, refresh) {
 
 async function oneLease(id, signal, refresh) {
   const ID = String(BigInt.asIntN(64, BigInt(`0x${id}`)));
-  const lease = await call("lease/timetolive", { ID }, { signal });
+  const lease = await call("lease/timetolive", { ID }, { signal, needsLeader: true });
   const back = h("p", {}, h("a", { href: "#/leases" }, "‹ Leases"));
   if (number(lease.TTL) < 0) return [back, h("p", { class: "message" }, `Lease ${id} does not exist or has expired.`)];
-  const { keys = [], count = 0 } = await call("keys/of-lease", { lease: ID }, { signal });
-  const { writable } = await readRights(signal);
+  const { keys = [], count = 0 } = await call("keys/of-lease", { lease: ID }, { signal, needsLeader: true });
+  const { writable } = rights();
   return [
     back,
     panel(

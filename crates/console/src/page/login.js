@@ -1,13 +1,15 @@
 // The form for name and password.
 
-import { logIn, session } from "./api.js";
+import { NO_QUORUM, logIn, session } from "./api.js";
 import { alertBox, h, replace } from "./dom.js";
+import { clock } from "./format.js";
 
-const NO_LEADER = "Logging in needs a leader, and this member reaches none. Check that most members run and reach each other.";
+const noLeader = () =>
+  `Logging in needs a leader, and this member reached none at ${clock(Date.now())}. Check that most members run, and try again.`;
 
 /** Shows the form until somebody has logged in, then calls `done`. `draftOwner` is a user whose unsaved work is kept. */
 export function showLogin(main, done, draftOwner) {
-  const problem = h("div", {}, session.isProvisional && alertBox(NO_LEADER));
+  const problem = h("div", {}, session.isProvisional && alertBox(noLeader()));
   const button = h("button", { class: "primary" }, "Log in");
   const name = h("input", { id: "user", name: "username", autocomplete: "username", autocapitalize: "none", required: true });
   const password = h("input", { id: "password", type: "password", autocomplete: "current-password", required: true });
@@ -49,5 +51,5 @@ export function showLogin(main, done, draftOwner) {
 
 function explain({ message }) {
   if (message.includes("authentication failed")) return "Wrong user or password.";
-  return message.includes("no leader") ? NO_LEADER : message;
+  return message === NO_QUORUM ? noLeader() : message;
 }

@@ -1,14 +1,16 @@
 // The frame around all screens: who is logged in, the navigation, and which screen the page's address names.
 
-import { beginSession, isTool, linkSecret, logOut, onLostSession, onStaleRead, session } from "./api.js";
-import { alertBox, h, replace, waiting } from "./dom.js";
+import { beginSession, isTool, linkSecret, logOut, onLostSession, onStaleRead, readAuthVersion, session } from "./api.js";
+import { alertBox, h, isTyping, replace, waiting } from "./dom.js";
 import { hasDraft, mayDiscard } from "./field.js";
+import { updateViews } from "./follow.js";
 import { showHealth } from "./health.js";
 import { showKeys } from "./keys.js";
 import { showLeases } from "./leases.js";
 import { showLogin } from "./login.js";
 import { showMembers } from "./members.js";
 import { showNow } from "./now.js";
+import { poll } from "./poll.js";
 import { showUsers } from "./users.js";
 
 /**
@@ -27,14 +29,20 @@ const navigation = h("nav", { "aria-label": "Screens" });
 const health = h("div", { class: "health" });
 const account = h("div", { class: "account" });
 const STALE =
-  "No quorum has confirmed these keys. They are this member's own copy, and may be stale: others may have newer writes. " +
-  "Reload the page once there is a leader.";
+  "No quorum has confirmed these keys. They are this member's own copy, and may be stale: others may have newer writes.";
+/** How often the views are updated. As long as an interval of the charts. */
+const TICK_MILLISECONDS = 5000;
 const stale = h("p", { class: "stale message warn", role: "status", hidden: true }, STALE);
 const main = h("main", { id: "main", tabindex: -1 }, waiting());
 let leaving = new AbortController();
 let shown = { name: "", change: null };
 /** While a user whose login expired logs in again: the screen and the dialogs with what was typed. */
 let draft = null;
+/** The version of users and roles at which the session was last read. */
+let authVersion;
+
+const ownRights = () =>
+  JSON.stringify([session.required, session.isRoot || [session.roles, session.permissions, session.isProvisional]]);
 
 /** `#/keys/some/key` is the screen `keys` with the rest `some/key`. */
 function address() {
@@ -51,7 +59,35 @@ function show() {
   showFrame(name);
   // The screen "Now" begins with the health.
   if (name !== "now") showHealth(health, leaving.signal);
-  shown = { name, change: screens[name].show(main, rest, leaving.signal) };
+  shown = { name, change: screens[name].show(main, rest, leaving.signal), rights: ownRights() };
+}
+
+const isLoggedIn = () => shown.name !== "" && !draft;
+
+/** Draws the screen again when the user's rights have changed, unless that would interrupt somebody who types. */
+async function followRights() {
+  const mayRedraw = () => isLoggedIn() && !isTyping();
+  try {
+    const version = isLoggedIn() && (await readAuthVersion(leaving.signal));
+    if (mayRedraw() && (version !== authVersion || session.isProvisional)) {
+      if (await beginSession()) return askToLogIn(null);
+      authVersion = version;
+    }
+  } catch {
+    // The views meet the same error, and report it.
+  }
+
+  if (!mayRedraw() || shown.rights === ownRights()) return;
+  leave();
+  show();
+}
+
+async function logOutAndSay() {
+  const [kind, text] = await logOut().then(
+    () => ["good", "You are logged out, and your token is revoked."],
+    ({ message }) => ["warn", `This tab has forgotten your token, but a copy of it may still be valid. Reason: ${message}`],
+  );
+  main.querySelector(".login h1")?.after(h("p", { class: `message ${kind}`, role: "status" }, text));
 }
 
 function showFrame(name) {
@@ -67,7 +103,7 @@ function showFrame(name) {
     session.required && h("span", { class: "quiet" }, session.user),
     isTool
       ? h("span", { class: "quiet endpoints" }, session.tool.endpoints.join(" "))
-      : session.required && h("button", { class: "plain", onclick: () => mayDiscard(main) && logOut() }, "Log out"),
+      : session.required && h("button", { class: "plain", onclick: () => mayDiscard(main) && logOutAndSay() }, "Log out"),
   );
 }
 
@@ -84,6 +120,7 @@ async function begin() {
 function leave() {
   leaving.abort();
   shown = { name: "", change: null };
+  stale.hidden = true;
 }
 
 function resume() {
@@ -115,7 +152,7 @@ function askToLogIn(expiredUser) {
 }
 
 onLostSession(askToLogIn);
-onStaleRead(() => (stale.hidden = false));
+onStaleRead((isStale) => (stale.hidden = !isStale));
 addEventListener("beforeunload", (event) => {
   if ([document.body, ...(draft?.content ?? []), ...(draft?.dialogs ?? [])].some(hasDraft)) event.preventDefault();
 });
@@ -123,8 +160,7 @@ addEventListener("hashchange", ({ oldURL }) => {
   if (linkSecret()) return location.reload();
   if (draft) return;
   if (!mayDiscard(main)) return history.replaceState(null, "", oldURL);
-  if (session.isProvisional) begin();
-  else if (!session.required || session.user) show();
+  if (!session.required || session.user) show();
 });
 replace(
   document.body,
@@ -133,4 +169,7 @@ replace(
   stale,
   main,
 );
-begin();
+await begin();
+const forever = new AbortController().signal;
+poll(TICK_MILLISECONDS, forever, () => isLoggedIn() && updateViews());
+poll(TICK_MILLISECONDS, forever, followRights);

@@ -1,7 +1,7 @@
 // The members of the cluster, and maintenance.
 
 import { actionButton } from "./actions.js";
-import { alarmsOf, call, isTool, session } from "./api.js";
+import { NO_QUORUM, alarmsOf, call, isTool, session } from "./api.js";
 import { h, panel, table } from "./dom.js";
 import { identifier, integer, kvorumctl, number, operands, quote, size } from "./format.js";
 import { readDiagnosis, stateOf } from "./health.js";
@@ -45,6 +45,7 @@ export function showMembers(main, _rest, signal) {
     }
     const own = members.find(({ ID }) => ID === status.header.member_id);
     return [
+      !number(status.leader) && h("p", { class: "message bad" }, NO_QUORUM),
       alarmsOf(status).map((alarm) =>
         h(
           "p",

@@ -3,41 +3,25 @@
 import { alarmsOf, call, session } from "./api.js";
 import { describeRange, fromText, printable } from "./bytes.js";
 import { chart } from "./chart.js";
-import { alertBox, h, panel, replace, table, waiting } from "./dom.js";
+import { h, panel, replace, table, waiting } from "./dom.js";
 import { presentAndEnded, showFindings, withCode } from "./findings.js";
+import { follow } from "./follow.js";
 import { clock, identifier, integer, microseconds, number, rate, seconds, size } from "./format.js";
 import { readDiagnosis, stateOf } from "./health.js";
-import { poll } from "./poll.js";
 import { showReach } from "./reach.js";
 import { stageBar, stageClass, stageOf, stages } from "./stages.js";
 import { remembering, vitalCharts } from "./vitals.js";
 
-/** As long as an interval of the charts. */
-const POLL_MILLISECONDS = 5000;
 /** In a healthy cluster, the diagnosis and the slow requests change less often than the charts. */
 const POLLS_PER_DIAGNOSIS = 3;
 const USAGES_SHOWN = 6;
 
 export function showNow(main, rest, signal) {
-  const problem = h("div", {});
   const content = h("div", {}, waiting());
-  replace(main, h("h1", { class: "unseen" }, "Now"), problem, content);
   const show = session.isRoot && session.hasDiagnostics ? showActivity : showOwnMember;
-  const update = show(content, rest === "hour" ? "HOUR" : "MINUTE", signal);
-  poll(POLL_MILLISECONDS, signal, async () => {
-    try {
-      await update();
-      replace(problem);
-      content.className = "";
-    } catch (error) {
-      if (signal.aborted) return;
-      const note = content.querySelector(".panel") && h("p", { class: "message" }, withCode(OUTDATED));
-      replace(problem, alertBox(error.message), note);
-      content.className = "outdated";
-      // It may no longer be true.
-      content.querySelector(".verdict")?.remove();
-    }
-  });
+  const { notice, refresh } = follow(content, signal, show(content, rest === "hour" ? "HOUR" : "MINUTE", signal));
+  replace(main, h("h1", { class: "unseen" }, "Now"), notice, content);
+  refresh();
 }
 
 /** For administrators: everything. Returns the function that updates it. */
@@ -165,7 +149,6 @@ const periods = (current) =>
     h("a", { href: "#/now/hour", "aria-current": current === "HOUR" && "true" }, "Last hour"),
   );
 
-const OUTDATED = "What follows is out of date. Open the console of another member, or run `kvorumctl why`.";
 const ROOT_ONLY = "Load, slow requests and the diagnosis name keys and users, so only users with the role `root` see them.";
 const ETCD =
   "The member that answers runs etcd. Load, slow requests and the diagnosis need Kvorum; all other screens work. " +

@@ -1,6 +1,6 @@
 // What the user's roles allow, so that the page offers nothing else. The cluster decides all the same.
 
-import { call, readOwnRoles, session } from "./api.js";
+import { NO_QUORUM, session } from "./api.js";
 import { empty } from "./bytes.js";
 import { rangeOf } from "./scan.js";
 
@@ -10,17 +10,15 @@ import { rangeOf } from "./scan.js";
 const END = "\u0100";
 
 /**
- * The ranges that the user may read and write.
- * @param {AbortSignal} signal
- * @returns {Promise<{readable: Range[], writable: Range[]}>}
+ * The ranges that the user may read and write. Throws while they are not known.
+ * @returns {{readable: Range[], writable: Range[]}}
  */
-export async function readRights(signal) {
+export function rights() {
   const all = rangeOf(empty);
   if (session.isRoot) return { readable: [all], writable: [all] };
-  /** @type {string[]} */
-  const names = await readOwnRoles(signal);
-  const roles = await Promise.all(names.map((role) => call("auth/role/get", { role }, { signal })));
-  const permissions = roles.flatMap(({ perm = [] }) => perm);
+  if (session.isProvisional) throw new Error(NO_QUORUM);
+  /** @type {{permType?: string, key?: string, range_end?: string}[]} */
+  const permissions = session.permissions;
   // The gateway leaves out the type READ.
   const without = (/** @type {string} */ excluded) =>
     permissions

@@ -2,6 +2,7 @@
 
 import { fromBase64 } from "./bytes.js";
 import { errorBox, h, replace } from "./dom.js";
+import { onRequest } from "./follow.js";
 import { integer } from "./format.js";
 import { scan } from "./scan.js";
 import { keyLink, moveFocus } from "./tree.js";
@@ -20,7 +21,11 @@ const decoder = new TextDecoder();
  * @param {boolean} withValues
  * @param {AbortSignal} signal
  */
-export function searchResults(ranges, text, withValues, signal) {
+export const searchResults = (ranges, text, withValues, signal) =>
+  onRequest(signal, (reading) => search(ranges, text, withValues, reading));
+
+/** @type {(ranges: import("./scan.js").Range[], text: string, withValues: boolean, signal: AbortSignal) => Element} */
+function search(ranges, text, withValues, signal) {
   const list = h("ul", { class: "tree", onkeydown: moveFocus });
   const status = h("p", { class: "quiet", role: "status" });
   const next = h("div", {});

@@ -30,15 +30,18 @@ async function load(list, prefix, separator, signal, start = empty) {
     if (hasFocus) items[0]?.querySelector("a, button")?.focus();
     markCurrent(list);
     list.calls = start === empty ? 1 : list.calls + 1;
-    list.update = () => update(list, prefix, separator, signal);
   } catch (error) {
     if (!signal.aborted) replace(pending, alertBox(error.message));
   }
+  list.update = () => update(list, prefix, separator, signal);
 }
+
+/** Whether a folder is still being read, or could not be read. */
+export const isIncomplete = (element) => element.querySelector(".waiting, [role=alert]") !== null;
 
 /** Adds and removes entries of the open folders. The others stay, with the focus and what is open inside of them. */
 export const updateTree = (element) =>
-  Promise.allSettled([...element.querySelectorAll("ul:not([hidden])")].map((list) => list.update?.()));
+  Promise.all([...element.querySelectorAll("ul:not([hidden])")].map((list) => list.update?.()));
 
 async function update(list, prefix, separator, signal) {
   const started = list.update;
@@ -122,7 +125,7 @@ export const folderLink = (prefix) =>
       class: "tools",
       href: folderAddress(prefix),
       "aria-label": `Folder ${printable(prefix)}`,
-      title: "Watch, find, export, import, delete",
+      title: "Size, live changes, search, export, import, delete",
     },
     "⋯",
   );

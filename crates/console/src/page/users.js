@@ -1,7 +1,7 @@
 // Users, their roles, and what the roles may do.
 
 import { actionButton, openAction } from "./actions.js";
-import { call, readOwnRoles, session } from "./api.js";
+import { call, readAuthVersion, session } from "./api.js";
 import { describeRange, equal, everything, fromBase64, fromText, prefixEnd, toBase64 } from "./bytes.js";
 import { h, panel, table } from "./dom.js";
 import { keyField } from "./field.js";
@@ -12,11 +12,13 @@ import { refreshable, then } from "./screen.js";
 const SHOWN = 100;
 
 export function showUsers(main, _rest, signal) {
-  refreshable(main, "Users", signal, (refresh) => (session.isRoot ? everybody(signal, refresh) : ownRoles(signal)));
+  // One element, because the dialogs of the users depend on the list of roles.
+  const read = async (refresh) => h("div", {}, await (session.isRoot ? everybody(signal, refresh) : ownRoles(signal)));
+  refreshable(main, "Users", signal, read, { version: () => readAuthVersion(signal) });
 }
 
 async function ownRoles(signal) {
-  const roles = await readRoles(await readOwnRoles(signal), signal);
+  const roles = await readRoles(session.roles, signal);
   return [
     panel(`You are ${session.user}`, roleTable(roles)),
     h("p", { class: "message" }, "Only users with the role ", h("code", {}, "root"), " see other users and change passwords."),

@@ -1,6 +1,6 @@
 // Follows the changes of keys while somebody looks at them.
 
-import { UNREACHABLE, checkLogin, send, session } from "./api.js";
+import { UNREACHABLE, inPlainWords, send, session } from "./api.js";
 import { pause, poll } from "./poll.js";
 
 /** @typedef {{type?: string, kv: {key: string, value?: string, mod_revision: string, version?: string}}} Event */
@@ -27,7 +27,7 @@ export function watch(range, signal, { changed, failed }) {
   /** The last revision that was reported; 0 begins with the present. */
   let revision = 0n;
   let hasGap = false;
-  /** @type {string | null | undefined} the login that lacks the permission */
+  /** @type {string | null | undefined} the login that has expired, or lacks the permission */
   let deniedToken;
   const skip = () => ([revision, hasGap] = [0n, true]);
 
@@ -56,8 +56,9 @@ export function watch(range, signal, { changed, failed }) {
       await once(ending.signal);
     } catch (error) {
       if (ending.signal.aborted || !(error instanceof Error)) return;
-      if (error.message.includes("permission denied")) deniedToken = token;
-      if (!checkLogin(token, error)) failed(error instanceof TypeError ? UNREACHABLE : error.message);
+      // A watch is refused without a code. `main.js` asks for a new login, when that interrupts nobody.
+      if (/permission denied|invalid auth token/.test(error.message)) deniedToken = token;
+      failed(error instanceof TypeError ? UNREACHABLE : inPlainWords(error.message));
     } finally {
       end();
     }

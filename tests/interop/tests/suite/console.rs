@@ -60,6 +60,18 @@ async fn people_use_the_console_in_an_outage() {
     visit.await.expect("no panic").unwrap_or_else(|error| panic!("{error}"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_tells_the_present() {
+    let Some(browser) = tools::or_skip(tools::browser()) else { return };
+    let cluster = Cluster::bootstrap(&[&Program::new("infra", &tools::kvorum()); 3], &["--bcrypt-cost=4"]).await;
+    let pictures = Folder::new();
+    let processes: Vec<String> = cluster.members.iter().map(|member| member.process_id().to_string()).collect();
+    let mut visit = visit(&browser, "present.mjs", &cluster.urls()[0], pictures.path());
+    visit.env("PROCESSES", processes.join(","));
+    let visited = tokio::task::spawn_blocking(move || tools::run(&mut visit)).await.expect("no panic");
+    visited.unwrap_or_else(|error| panic!("{error}"));
+}
+
 #[test]
 fn people_use_the_console_of_the_tool_on_etcd() {
     let Some(browser) = tools::or_skip(tools::browser()) else { return };
