@@ -24,10 +24,13 @@ mod endpoint;
 mod get;
 mod global;
 mod hints;
+mod history;
 mod lease;
 mod line;
+mod listing;
 mod lock;
 mod long_call;
+mod ls;
 mod make_mirror;
 mod member;
 mod messages;
@@ -97,13 +100,15 @@ pub static PROGRAM: Program = Program {
             console::COMMAND,
             archive::COMMAND,
             support_bundle::COMMAND,
+            ls::COMMAND,
+            history::COMMAND,
         ]),
         ..Command::EMPTY
     },
     // Sorted by how soon a new user needs them.
     groups: &[
         ("When something is slow or wrong:", &["why", "top", "console", "support-bundle"]),
-        ("Keys:", &["put", "get", "watch", "del", "txn", "lease"]),
+        ("Keys:", &["put", "get", "ls", "watch", "history", "del", "txn", "lease"]),
         ("Cluster:", &["member", "endpoint", "move-leader", "alarm", "compaction", "defrag", "downgrade"]),
         ("Backups and copies:", &["snapshot", "archive", "make-mirror"]),
         ("Users and permissions:", &["auth", "user", "role"]),
@@ -118,6 +123,8 @@ pub static PROGRAM: Program = Program {
         "console",
         "archive",
         "support-bundle",
+        "ls",
+        "history",
         "replace",
         "retire",
         "start",

@@ -192,6 +192,6 @@ mod tests {
         assert_eq!(complete("get key "), "");
         assert_eq!(complete("nosuch "), "");
         assert_eq!(complete("watch key -- --p"), "");
-        assert!(complete("").contains("get help lease"), "{}", complete(""));
+        assert!(complete("").contains("get help history lease"), "{}", complete(""));
     }
 }

@@ -109,6 +109,8 @@ pub(super) fn suggestions(root: &Command, typed: &str) -> String {
     let typed = typed.to_lowercase();
     let mut names: Vec<&str> = commands.iter().map(|command| command.name).collect();
     names.retain(|name| edit_distance(&typed, name) <= SUGGESTION_DISTANCE_MAX || name.starts_with(&typed));
+    // Every short word is near a name such as `ls`, which would change etcdctl's suggestions for them.
+    names.retain(|name| name.len() > SUGGESTION_DISTANCE_MAX || typed.starts_with(name));
     if names.is_empty() {
         return String::new();
     }

@@ -29,6 +29,7 @@ use super::session;
 use crate::command::{Action, Command, EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure, Flag, Parsed};
 use account::Account;
 use cluster::Cluster;
+pub use etcd::revisions;
 use guard::Guard;
 use limits::{CONNECTIONS_MAX, REQUEST_TIME_MAX};
 use site::Site;

@@ -1,5 +1,7 @@
 //! `lock`: holds a distributed lock until interrupted, or while a command runs.
 
+mod queue;
+
 use std::ffi::OsStr;
 
 use kvorum_client::Client;
@@ -12,6 +14,7 @@ use super::session::{Session, interrupted, terminated};
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed, Word};
 
 const TTL: Flag = Flag::number("ttl", "release the lock this many seconds after this command was killed").or("10");
+const LIST: Flag = Flag::switch("list", "only show who holds the lock and who waits for it, in order");
 
 const KEY_DELETED: &str = "its key was deleted, or its lease has ended";
 
@@ -23,12 +26,13 @@ pub const COMMAND: Command = Command {
         runs, and\nexit with its exit code; SIGTERM is passed on to it. The command finds the lock's key in \
         ETCD_LOCK_KEY and the\nrevision in ETCD_LOCK_REV. If the lock is lost, the command gets SIGTERM, and the exit \
         code is 1.\nOn Linux, so do the processes that it has started; elsewhere it must pass the signal on, with exec \
-        or trap.",
+        or trap.\n\nA lock also waits for the locks below its name, such as nightly/db, so --list shows these too.",
     examples: &[
         ("Hold a lock until interrupted", "kvorumctl lock nightly"),
         ("Run a command that must not run twice at a time", "kvorumctl lock nightly ./backup.sh"),
+        ("Show who holds a lock, and who waits", "kvorumctl lock --list nightly"),
     ],
-    flags: &[TTL],
+    flags: &[TTL, LIST],
     action: Action::Perform(run),
 };
 
@@ -36,6 +40,14 @@ fn run(parsed: &Parsed) -> Result<(), Failure> {
     let [name, command @ ..] = &parsed.operands[..] else {
         return Err(Failure::usage("lock takes a lock name argument and an optional command to execute"));
     };
+    if parsed.is_set(&LIST) {
+        if !command.is_empty() {
+            return Err(Failure::usage("lock --list runs no command")
+                .with_detail("write -- before a command that has flags of its own"));
+        }
+        return session::run(parsed, async |session| queue::list(&session, name).await);
+    }
+
     session::run(parsed, async |session| {
         let signal = interrupted()?;
         let terminated = terminated()?;

@@ -54,6 +54,11 @@ impl Format {
         }
     }
 
+    /// The failure of a command that lacks this format.
+    pub fn unsupported(self) -> Failure {
+        Failure::new(EXIT_BAD_FEATURE, format!("{} not supported as output format", self.name()))
+    }
+
     fn name(self) -> &'static str {
         match self {
             Self::Simple => "simple",
@@ -122,8 +127,7 @@ impl Printer {
             Format::Protobuf => answer.protobuf(),
             Format::Table => answer.table(self.style).map(String::into_bytes),
         };
-        let unsupported = || format!("{} not supported as output format", self.format.name());
-        rendered.ok_or_else(|| Failure::new(EXIT_BAD_FEATURE, unsupported()))
+        rendered.ok_or_else(|| self.format.unsupported())
     }
 
     /// # Errors

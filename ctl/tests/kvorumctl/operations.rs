@@ -32,6 +32,7 @@ macro_rules! with_each_server {
 
 mod backup;
 mod bundle;
+mod everyday;
 mod guards;
 mod misconfigurations;
 mod names;

@@ -20,7 +20,7 @@ use kvorum_api::kvorumpb::{
 use kvorum_api::ranges::prefix_end;
 use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_client::transport::{Failure, Sent};
-use kvorum_client::{Connection, Result};
+use kvorum_client::{Connection, ErrorKind, Result};
 use prost::Message;
 
 use super::limits::{
@@ -67,6 +67,14 @@ pub async fn answer(etcd: &Connection, method: GrpcMethod, message: Bytes) -> Re
         _ => return Ok(None),
     };
     Ok(Some(answer.into()))
+}
+
+/// The revisions of a key, from Kvorum or etcd.
+pub async fn revisions(connection: &Connection, request: ListRevisionsRequest) -> Result<ListRevisionsResponse> {
+    match ask(connection, GrpcMethod::ListRevisions, &request).await {
+        Err(error) if error.kind() == ErrorKind::Unimplemented => list_revisions(connection, request).await,
+        answer => answer,
+    }
 }
 
 pub async fn ask<A: Message + Default>(

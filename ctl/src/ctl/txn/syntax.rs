@@ -87,6 +87,9 @@ pub fn request(line: &str) -> Result<Op, Failure> {
     let parsed = parse_flags(command, words).map_err(|_| invalid_request())?;
     match command.name {
         "get" => get::request(&parsed).map(Op::from),
+        "put" if parsed.is_given(&put::TTL) => {
+            Err(invalid_request().with_detail("a transaction cannot grant a lease: use `lease grant`, and --lease"))
+        }
         "put" => put::request(&parsed, false).map(Op::from),
         _ => del::request(&parsed).map(Op::from),
     }
