@@ -206,6 +206,19 @@ impl Authenticator {
         }
     }
 
+    /// Ends the token of a logout that is being applied. A logout changes no auth revision, so a read could otherwise
+    /// see the entries after it before [`Self::record_applied`].
+    pub fn record_change_early(&self, change: &TokenChange) {
+        if let (Tokens::Simple(tokens), TokenChange::Ended { token }) = (&self.tokens, change) {
+            tokens.end_now(token);
+        }
+    }
+
+    /// Whether this simple token, which was valid, has ended. False for a token of another kind.
+    pub fn has_ended(&self, now: MemberTime, token: &str) -> bool {
+        matches!(&self.tokens, Tokens::Simple(tokens) if tokens.find(now, token).is_none())
+    }
+
     /// Whether another login is possible.
     pub fn has_room(&self, now: MemberTime) -> bool {
         match &self.tokens {

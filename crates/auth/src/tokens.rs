@@ -134,6 +134,11 @@ impl SimpleTokens {
         self.move_to(&mut table, position);
     }
 
+    /// Ends a token ahead of [`Self::record_applied`].
+    pub fn end_now(&self, token: &Token) {
+        self.table.lock().end_one(token);
+    }
+
     /// A received database has replaced the store. If users changed in the skipped entries, any token may have ended.
     pub fn record_installed(&self, position: StorePosition) {
         let mut table = self.table.lock();
@@ -185,7 +190,7 @@ impl SimpleTokens {
         }
     }
 
-    fn find(&self, now: MemberTime, token: &str) -> Option<Arc<Session>> {
+    pub(crate) fn find(&self, now: MemberTime, token: &str) -> Option<Arc<Session>> {
         let session = self.table.lock().sessions.get(&Token(token.into())).cloned()?;
         session.touch(now, self.ttl).then_some(session)
     }

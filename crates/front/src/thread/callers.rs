@@ -182,10 +182,20 @@ impl Callers {
         ids.iter().try_for_each(|id| self.core.reader.check_lease_permission(&auth, call.caller(), access, *id))
     }
 
-    /// Called after a read: fails if users, roles or permissions changed since the caller was identified.
+    /// Called after a read: fails if users, roles or permissions changed since the caller was identified, or if the
+    /// caller has logged out.
     pub fn check_auth_revision(&self, call: &Call) -> Result<(), EtcdError> {
         let Some(identity) = &call.identity else { return Ok(()) };
         let revision = self.auth().map_or_else(|| self.core.reader.auth().revision(), |auth| auth.revision());
-        if identity.revision == 0 || identity.revision == revision { Ok(()) } else { Err(EtcdError::AuthOldRevision) }
+        if identity.revision != 0 && identity.revision != revision {
+            return Err(EtcdError::AuthOldRevision);
+        }
+
+        // The thread's own copy answers without a lock, unless it has just been emptied.
+        let has_ended = |token| self.core.authenticator.has_ended(self.core.now(), token);
+        if self.identify_known(&call.credentials).is_none() && call.credentials.token().is_some_and(has_ended) {
+            return Err(EtcdError::InvalidAuthToken);
+        }
+        Ok(())
     }
 }

@@ -221,6 +221,7 @@ impl Core {
                 if let Some(audit) = &self.audit {
                     audit.record(machine, entry, &output.events, timing.last());
                 }
+                output.tokens.last().inspect(|change| self.authenticator.record_change_early(change));
                 // Large entries fill the index faster than the memory thread looks.
                 if entry.data.len() >= SMALL_HOLDING_BYTES {
                     self.budget.record_store(self.store_memory());

@@ -127,6 +127,24 @@ fn a_logout_ends_one_token_at_all_members_of_kvorum() {
     });
 }
 
+#[test]
+fn a_member_that_lags_shows_no_later_write_to_a_token_that_was_logged_out() {
+    run(async {
+        let Some(stage) = Stage::start(&["--auth-token=simple"], &[]).await else { return };
+        let [leader, follower] = [REFERENCE, TROUBLED].map(|member| stage.cluster.client(member));
+        let [ended, other] = [log_in(&leader, "root").await, log_in(&leader, "root").await];
+        assert!(accepts(&follower, &ended).await);
+
+        stage.network.set(REFERENCE, TROUBLED, Flow::Delayed(Duration::from_millis(500)));
+        let mut sessions = SessionsClient::new(leader.channel());
+        sessions.log_out(as_user(LogOutRequest {}, &ended)).await.expect("a simple token can be ended");
+        leader.kv().put(as_user(put("key", "secret"), &other)).await.expect("the other token stays valid");
+
+        let read = follower.kv().range(as_user(key_range("key"), &ended)).await;
+        assert_eq!(read.expect_err("the token has ended").message(), EtcdError::InvalidAuthToken.text());
+    });
+}
+
 async fn compare_members(kind: &str) {
     let Some(mut stage) = Stage::start(&[kind], &SHORT_LOG).await else { return };
     let first = tools::number("KVORUM_TOKEN_SEED").unwrap_or(1);
