@@ -86,6 +86,24 @@ test("saving keeps the lease, and says when it cannot", async () => {
   await look("lease");
 });
 
+test("a deleted key follows a put and a deletion between two reads", async () => {
+  const brief = { key: base64("brief") };
+  await put("brief", "first");
+  const deleted = await post("kv/deleterange", brief);
+  const watching = page.waitForResponse("**/v3/watch");
+  await visit(page, "keys/brief");
+  await see(`deleted at revision ${deleted.header.revision}`);
+  await watching;
+
+  // The page's reads wait until the key has gone again.
+  const { promise: isGone, resolve } = Promise.withResolvers();
+  await page.route("**/v3/kv/range", (route) => isGone.then(() => route.continue()));
+  await put("brief", "second");
+  const again = await post("kv/deleterange", brief);
+  resolve();
+  await see(`deleted at revision ${again.header.revision}`);
+});
+
 test("leases appear and disappear", async () => {
   await visit(page, "leases");
   await see("Leases: 0");

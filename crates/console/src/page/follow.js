@@ -50,12 +50,12 @@ export function follow(content, signal, update, { version, isManual = false, ref
     if (signal.aborted) return;
     isRefused = error.code === Code.permissionDenied;
     const age = currentAt > 0 && `Out of date since ${clock(currentAt)}. `;
-    say(isRefused ? h("p", { class: "message" }, refusal) : h("p", { class: "message bad" }, age, error.message));
+    say(isRefused ? h("p", { class: "message" }, refusal, " ", again()) : h("p", { class: "message bad" }, age, error.message));
   };
   const isOld = () => currentAt > 0 && Date.now() - currentAt > SILENT_MILLISECONDS_MAX;
+  const again = () => h("button", { class: "plain", onclick: refresh }, "Read again");
   const offerRefresh = () => {
-    const button = h("button", { class: "plain", onclick: refresh }, "Read again");
-    say(h("p", { class: "message warn" }, `This was current at ${clock(currentAt)}, and may be out of date. `, button));
+    say(h("p", { class: "message warn" }, `This was current at ${clock(currentAt)}, and may be out of date. `, again()));
   };
 
   /** @param {boolean} isAsked */

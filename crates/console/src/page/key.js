@@ -65,19 +65,28 @@ export async function showKey(detail, key, signal, changed) {
     mustReload = true;
     return view.refresh();
   };
+  // A key that is put and deleted between two reads looks unchanged, so only its watch tells.
+  let [watchedRevision, drawnWatchedRevision] = [0n, 0n];
+  const hasUnseenEvent = () => watchedRevision > drawnWatchedRevision && watchedRevision > BigInt(current?.mod_revision ?? 0);
   const update = async () => {
+    const watched = watchedRevision;
     if (mustReload) {
       mustReload = false;
       const revisions = await readRevisions(key, 0, signal).catch((error) => {
         mustReload = true;
         throw error;
       });
+      if (!isEditing) drawnWatchedRevision = watched;
       return isEditing || draw(revisions);
     }
     const { kvs: [stored] = [] } = await read("kv/range", { key: toBase64(key), keys_only: true }, { signal });
-    if (stored?.mod_revision === (exists() ? current.mod_revision : undefined)) return replace(notice);
+    const isUnchanged = exists() ? stored?.mod_revision === current.mod_revision : !stored && !hasUnseenEvent();
+    if (isUnchanged) return replace(notice);
     const revisions = !isInUse && !isEditing && (await readRevisions(key, 0, signal));
-    if (revisions && !isInUse && !isEditing) return draw(revisions);
+    if (revisions && !isInUse && !isEditing) {
+      drawnWatchedRevision = watched;
+      return draw(revisions);
+    }
     const text = stored ? `This key has a newer revision, ${integer(stored.mod_revision)}. ` : "This key no longer exists. ";
     replace(notice, h("p", { class: "message warn" }, text, !isEditing && showButton));
   };
@@ -91,8 +100,13 @@ export async function showKey(detail, key, signal, changed) {
   clearTimeout(patience);
   if (signal.aborted) return;
   replace(detail, backLink(), heading, view.notice, body);
-  // The watch only makes changes appear sooner, so its failure needs no message.
-  watch({ key: toBase64(key) }, signal, { changed: throttled(signal, view.refresh), failed: () => {} });
+  const refreshSoon = throttled(signal, view.refresh);
+  const record = (events) => {
+    watchedRevision = BigInt(events.at(-1)?.kv.mod_revision ?? watchedRevision);
+    refreshSoon();
+  };
+  // The watch resumes by itself, and the reads tell of an outage, so its failure needs no message.
+  watch({ key: toBase64(key) }, signal, { changed: record, failed: () => {} });
 }
 
 function facts({ version, create_revision, mod_revision, lease, value }) {

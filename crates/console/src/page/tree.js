@@ -36,8 +36,8 @@ async function load(list, prefix, separator, signal, start = empty) {
   list.update = () => update(list, prefix, separator, signal);
 }
 
-/** Whether a folder is still being read, or could not be read. */
-export const isIncomplete = (element) => element.querySelector(".waiting, [role=alert]") !== null;
+/** Whether a folder is still being read, could not be read, or has missed an update. */
+export const isIncomplete = (element) => element.querySelector(".waiting, [role=alert], [data-missed]:not([hidden])") !== null;
 
 /** Adds and removes entries of the open folders. The others stay, with the focus and what is open inside of them. */
 export const updateTree = (element) =>
@@ -49,7 +49,7 @@ async function update(list, prefix, separator, signal) {
   for (let calls = 1; calls < list.calls && items.at(-1).next; calls++) {
     items.push(...(await readItems(list, prefix, separator, signal, fromBase64(items.pop().next))));
   }
-  if (list.update !== started || list.hidden) return;
+  if (list.toggleAttribute("data-missed", list.update !== started) || list.hidden) return;
   const kept = new Set(items);
   for (const old of [...list.children]) if (!kept.has(old)) old.remove();
   for (const [index, item] of items.entries()) if (list.children[index] !== item) list.insertBefore(item, list.children[index]);
