@@ -69,6 +69,9 @@ async fn list(client: &Client, key: &Bytes, mut left: u64, listing: &mut Listing
             left -= 1;
             oldest = Some(revision);
         }
+        if oldest.is_none() {
+            eprintln!("No revision of this key was found.");
+        }
         if is_last {
             return Ok(oldest.is_some_and(|oldest| oldest.version != 1));
         }

@@ -92,7 +92,8 @@ async fn history_goes_back_to_the_compaction(program: Program) {
     let rows = site.rows("history key");
     assert_eq!(rows[1], json!({ "type": "DELETE", "kv": { "key": "a2V5", "mod_revision": 5 } }));
     assert_eq!(rows[3..], [json!({ "type": "PUT", "kv": first })]);
-    assert_eq!(site.run("history never"), Outcome { code: 0, output: String::new(), errors: String::new() });
+    let errors = "No revision of this key was found.\n".to_owned();
+    assert_eq!(site.run("history never"), Outcome { code: 0, output: String::new(), errors });
     site.run("history").check(128, &["one argument"]);
 
     // The revisions 8 to 127 take two calls. The value of revision 6 outlasts the compaction.
