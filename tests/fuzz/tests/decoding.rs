@@ -68,12 +68,10 @@ fn kinds() -> Vec<Kind> {
         reencode: reencode::<pb::TxnRequest>,
     });
     // Entries: everything that etcd's members write into the log.
-    let (own, fields_of_etcd) = pb::InternalRaftRequest::FIELDS.split_last().expect("an entry has fields");
-    assert_eq!(own.name, "revision_jump");
     for _ in 0..8 {
         kinds.push(Kind {
             name: "etcdserverpb.InternalRaftRequest",
-            fields: fields_of_etcd,
+            fields: pb::InternalRaftRequest::FIELDS,
             read: |message| match decode_request(&message) {
                 Err(DecodeError::NestedTooDeeply) => unreachable!("random messages are not nested so deeply"),
                 read => encoded(read),

@@ -17,6 +17,9 @@ const FIXED_32: u64 = 5;
 
 const NUMBER_MAX: u64 = (1 << 29) - 1;
 
+/// Fields with this number are Kvorum's own. etcd neither writes nor reads them, so there is nothing to compare.
+const OWN_NUMBER: u32 = 100_001;
+
 /// Maximum number of odd fields between two regular ones, and half the maximum in a generated message.
 const ODD_FIELDS_MAX: usize = 3;
 
@@ -26,7 +29,7 @@ const LEVELS_MAX: usize = 6;
 /// How many odd fields are invalid, in percent.
 const BROKEN_PERCENT: usize = 4;
 
-/// Generates a message that may contain any of these fields.
+/// Generates a message that may contain any of these fields that etcd has.
 pub fn random_message(random: &mut Random, fields: Fields) -> Vec<u8> {
     random_message_within(random, fields, LEVELS_MAX)
 }
@@ -83,7 +86,7 @@ fn odd_field(random: &mut Random, fields: Fields, levels: usize, message: &mut V
     let known = if fields.is_empty() { None } else { Some(random.pick(fields)) };
     let wire_type = random.pick(&[VARINT, FIXED_64, LENGTH, GROUP, FIXED_32]);
     match known {
-        Some(field) if random.chance(30 + 10 * levels) => {
+        Some(field) if field.number != OWN_NUMBER && random.chance(30 + 10 * levels) => {
             let number = u64::from(field.number);
             match field.kind {
                 Kind::Message(within) if levels > 0 => {
