@@ -68,7 +68,8 @@ impl Clients {
         let mut urls = operator.cluster.urls();
         urls.extend(supervisor.missing.iter().map(|member| member.url().to_owned()));
         let create = |name: &str| File::create(logs.join(name)).map_err(|error| format!("{name}: {error}"));
-        let mut journals = Vec::from([create("go-client.log")?, create("rust-client.log")?].map(Journal::new));
+        let mut journals =
+            Vec::from([create("go-client.log")?, create("rust-client.log")?].map(|log| Journal::new(log, false)));
 
         let mut config = operator.client_config(urls.clone()).user(USER, PASSWORD).request_timeout(CALL_TIMEOUT);
         let mut go = go_command(&setup.go_client, "go", &urls.join(","));
@@ -86,7 +87,7 @@ impl Clients {
         let mut proxies = Vec::new();
         for (name, is_quiet) in [("proxied", false), ("quiet", true)].into_iter().filter(|_| setup.has_proxy) {
             let proxy = start_proxy(operator, &urls, name)?;
-            let journal = Journal::new(create(&format!("{name}-client.log"))?);
+            let journal = Journal::new(create(&format!("{name}-client.log"))?, is_quiet);
             let mut go = go_command(&setup.go_client, name, proxy.address());
             if is_quiet {
                 go.args(["put", "get", "login"].map(|flag| format!("-{flag}={QUIET_INTERVAL:?}")));
@@ -104,7 +105,8 @@ impl Clients {
         self.have_worked_since(now - STEADY_TIME)
             && self.journals.iter().all(|journal| {
                 let losses = Losses::of(&journal.observations(), now - STEADY_TIME..now);
-                losses == Losses { longest_call: losses.longest_call, ..Losses::default() }
+                let without_writes = if journal.is_quiet { losses.without_writes } else { Duration::ZERO };
+                losses == Losses { longest_call: losses.longest_call, without_writes, ..Losses::default() }
                     && journal.count(&Observation::Holds, journal.opened) >= LEASES
             })
     }
@@ -179,13 +181,15 @@ pub fn runtime() -> Result<Runtime, String> {
 /// What one program has observed, and when.
 struct Journal {
     opened: Instant,
+    /// Whether the program pauses between its writes by itself.
+    is_quiet: bool,
     observations: Mutex<Vec<(Instant, Observation)>>,
     log: File,
 }
 
 impl Journal {
-    fn new(log: File) -> Arc<Journal> {
-        Arc::new(Journal { opened: Instant::now(), observations: Mutex::default(), log })
+    fn new(log: File, is_quiet: bool) -> Arc<Journal> {
+        Arc::new(Journal { opened: Instant::now(), is_quiet, observations: Mutex::default(), log })
     }
 
     fn record(&self, observation: Observation) {
