@@ -39,7 +39,7 @@ pub struct Account {
     pub stream_window: u32,
     held: [Cell<usize>; Purpose::COUNT],
     holdings: [Arc<Holding>; Pool::ALL.len()],
-    grants: [Grants; Pool::ALL.len()],
+    classes: [Classes; Pool::ALL.len()],
     /// The size of the unread watch events. It is not part of `held`, because connections share large values.
     unread_event_bytes: Cell<usize>,
     /// The requests that are not read because they wait for a grant.
@@ -49,21 +49,21 @@ pub struct Account {
     connection: RefCell<Waker>,
 }
 
-/// What the budget has allowed a connection to hold of one pool.
+/// The size classes of what a connection holds of one pool.
 #[derive(Default)]
-struct Grants {
-    /// The holding that the connection's last grant was judged for, or any lower holding since.
-    bytes: Cell<usize>,
+struct Classes {
+    /// The class in which the connection's last grant was judged.
+    granted: Cell<SizeClass>,
     /// The class whose total includes the holding.
-    counted_in: Cell<SizeClass>,
+    counted: Cell<SizeClass>,
 }
 
-impl Grants {
+impl Classes {
     /// A connection often holds a little more than it has asked for. It then stays in the class of its grant, which
     /// would otherwise look empty however many connections got that grant.
     #[inline]
-    fn class_of(&self, holding_bytes: usize) -> SizeClass {
-        let (own, granted) = (SizeClass::of(holding_bytes), SizeClass::of(self.bytes.get()));
+    fn for_holding(&self, bytes: usize) -> SizeClass {
+        let (own, granted) = (SizeClass::of(bytes), self.granted.get());
         if own.0 == granted.0 + 1 { granted } else { own }
     }
 }

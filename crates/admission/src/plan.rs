@@ -55,7 +55,7 @@ impl MemoryPlan {
         self.limit - self.reserve()
     }
 
-    /// What each share gets even if nothing is left. Calls that stay within it cost no connection.
+    /// What each share gets even if nothing is left.
     pub fn floor(self) -> u64 {
         self.limit / FLOOR_PARTS
     }
@@ -125,6 +125,11 @@ impl MemoryPlan {
     /// The measured memory beyond which the member closes connections, to avoid an OOM kill.
     pub(crate) fn danger(self) -> u64 {
         self.limit - self.reserve() / DANGER_PARTS
+    }
+
+    /// What clients may hold together without losing a connection, however short the memory is.
+    pub(crate) fn spared(self) -> u64 {
+        self.floor() / 2
     }
 
     /// The smallest change of the measured memory that matters.

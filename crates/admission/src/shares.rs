@@ -88,7 +88,7 @@ impl Situation {
     /// The memory that gives way to keys and files. Large writes do not: they become keys and files, and no eviction
     /// frees them.
     fn yielding_bytes(&self) -> u64 {
-        self.measured.store.value_bytes + self.call_bytes.saturating_sub(self.served_bytes + self.plan.floor())
+        self.measured.store.value_bytes + self.call_bytes.saturating_sub(self.served_bytes + self.plan.spared())
     }
 }
 

@@ -40,8 +40,6 @@ enum Fault {
     LogIsLong,
     /// A single large call has waited for longer than it takes to close stalled clients.
     LargeCallStarved,
-    /// A connection's calls were rejected because of one grant that it had got.
-    RejectedForGrant,
     /// A call was rejected, although all clients were ordinary ones.
     OrdinaryLoadFailed,
     /// A connection was closed, although waits and rejections would have been enough.
@@ -115,13 +113,6 @@ fn more_memory_refuses_no_burst_of_puts() {
 fn replies_that_outgrow_their_size_class_still_wait() {
     let mix = Mix::plain(mix::Call::Get { bytes: 1_000_000 }, 300, 1);
     assert_eq!(run(mix).0, None);
-}
-
-/// Something else, such as a bulk deletion, has filled the process, and the readers have only their floor.
-#[test]
-fn clients_within_their_floor_stay_connected() {
-    let mix = Mix::plain(mix::Call::Get { bytes: 1_000_000 }, 300, 1);
-    assert_eq!(run(mix.with(|mix| mix.machine.program_bytes = 222 * mix::MIB)).0, None);
 }
 
 /// Each of these has broken an earlier form of the rules.

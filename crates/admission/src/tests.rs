@@ -459,16 +459,6 @@ fn those_who_hold_most_are_evicted_only_in_danger_and_only_until_the_process_fit
 }
 
 #[test]
-fn the_floor_is_spared_even_if_one_thread_holds_all_of_it() {
-    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
-    let hold = |_| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Transfer, MIB);
-    let held = Vec::from_iter((0..16).map(hold));
-    measure(held[0].account().budget(), 0, 17, 244);
-    evict(&accounts);
-    assert!(held.iter().all(|charge| closing(charge.account()).is_none()));
-}
-
-#[test]
 fn calls_of_an_ended_connection_do_not_satisfy_an_eviction() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let held = [30, 9].map(|mib| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Call, mib * MIB));
@@ -564,16 +554,6 @@ fn a_silent_client_is_evicted_before_a_busy_one_that_holds_more() {
     measure(held[0].account().budget(), 0, 2, 241);
     evict(&accounts);
     assert_eq!(held.each_ref().map(|charge| closing(charge.account())), [Some(ClosingReason::Evicted), None]);
-}
-
-#[test]
-fn a_client_that_sends_far_ahead_is_evicted_before_one_whose_larger_requests_wait() {
-    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
-    let held = [19, 7].map(|mib| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Call, mib * MIB));
-    held[1].account().record_backlog(7 * MIB);
-    measure(held[0].account().budget(), 0, 2, 241);
-    evict(&accounts);
-    assert_eq!(held.each_ref().map(|charge| closing(charge.account())), [None, Some(ClosingReason::Evicted)]);
 }
 
 #[test]

@@ -46,8 +46,6 @@ pub(super) struct Progress {
     stall: Cell<Stall>,
     /// An estimate of the highest number of concurrent calls that the connection has had.
     calls_peak: Cell<usize>,
-    /// See [`Account::record_backlog`].
-    backlog_bytes: Cell<usize>,
     closing: Cell<Option<Closing>>,
     is_closed: Cell<bool>,
     has_ended: Cell<bool>,
@@ -102,10 +100,7 @@ impl Accounts {
         let held = holders.iter().map(|holder| holder.evictable_bytes()).sum::<usize>() + connection_bytes;
 
         // A thread's connections do not pay for those of another thread, nor for a program that embeds the member.
-        let floor = budget.plan().floor() as usize;
-        let [call, transfer, ..] = self.ledger.held();
-        let calls_within_floor = if budget.call_bytes() <= floor { call + transfer } else { 0 };
-        let spared = calls_within_floor + floor / 2 / budget.threads();
+        let spared = budget.plan().spared() as usize / budget.threads();
         let mut excess = (budget.excess_bytes() / budget.threads()).min(held.saturating_sub(spared));
         for (closed_count, holder) in holders.iter().enumerate() {
             let is_ordinary = matches!(holder.eviction_rank(), (false, bytes, _) if bytes == CONNECTION_BYTES as usize);
@@ -153,12 +148,6 @@ impl Account {
         self.progress.calls_peak.update(|peak| peak.max(count).max(Rc::strong_count(self)));
     }
 
-    /// Records how much the client has sent ahead of the calls that read it, beyond what waits for a grant.
-    #[inline]
-    pub fn record_backlog(&self, bytes: usize) {
-        self.progress.backlog_bytes.set(bytes);
-    }
-
     /// Records that the connection has ended. Its calls may live on, but an eviction cannot free their memory.
     pub fn record_end(&self) {
         self.progress.has_ended.set(true);
@@ -202,16 +191,13 @@ impl Account {
         time
     }
 
-    /// Clients that are silent while they hold memory, or that send far ahead, are evicted first. Then come those that
-    /// hold most, and last the newest of the rest.
-    ///
+    /// Silent clients that hold memory are evicted first, then those that hold most, and last the newest of the rest.
     /// Holdings count as equal if they are smaller than the connection itself, so one ordinary reply does not decide.
     /// A connection's streams and watchers count only beyond [`MODEST_BYTES`].
     fn eviction_rank(&self) -> (bool, usize, usize) {
         let is_silent = self.may_await_client() && self.all.sweeps.get() > self.progress.active_at_sweep.get() + 1;
         let spared_bytes = self.held()[Purpose::Stream as usize].min(MODEST_BYTES);
-        let is_at_fault = is_silent || self.progress.backlog_bytes.get() > MODEST_BYTES;
-        (is_at_fault, (self.evictable_bytes() - spared_bytes).max(CONNECTION_BYTES as usize), self.caller.connection)
+        (is_silent, (self.evictable_bytes() - spared_bytes).max(CONNECTION_BYTES as usize), self.caller.connection)
     }
 
     /// Whether the connection's calls and unread events take so much memory that its client may have stalled. Waiting

@@ -60,7 +60,7 @@ impl Accounts {
             stream_window: budget.plan().stream_window(),
             held: Default::default(),
             holdings: Default::default(),
-            grants: Default::default(),
+            classes: Default::default(),
             unread_event_bytes: Cell::default(),
             paused_streams: Cell::default(),
             progress: Progress::new(self.sweeps.get()),
@@ -127,7 +127,7 @@ impl Accounts {
             for pool in Pool::ALL {
                 let bytes = pool.granted(account.held());
                 if bytes > pool.small_holding_bytes() {
-                    by_class[pool as usize][account.grants[pool as usize].counted_in.get().0] += bytes;
+                    by_class[pool as usize][account.classes[pool as usize].counted.get().0] += bytes;
                 }
             }
         }

@@ -115,7 +115,5 @@ async fn call_once(member: &Member, connection: &Connection) {
 
     // Each of those holders may first send the rest of its request.
     let grant = connection.account.grant(crate::Pool::Memory, bytes);
-    let granted = timeout(LARGE_WAIT_MAX + 2 * flood.round_trip, grant).await;
-    member.check(granted.is_ok(), Fault::LargeCallStarved);
-    member.check(!connection.account.is_full(), Fault::RejectedForGrant);
+    member.check(timeout(LARGE_WAIT_MAX + 2 * flood.round_trip, grant).await.is_ok(), Fault::LargeCallStarved);
 }

@@ -10,8 +10,7 @@
 //! the client: it deducts them from h2's SETTINGS, and sends them later, in a WINDOW_UPDATE of its own.
 //!
 //! Unread requests take nothing from the connection's window, so no stream waits for another one. They count as memory
-//! of the connection instead. h2 cannot keep a single stream narrow, so a widened Watch stream may pile up a whole wide
-//! window without a grant. Such a connection is among the first to be evicted.
+//! of the connection instead.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -144,6 +143,5 @@ impl ConnectionWindow {
             connection.set_target_window_size(CONNECTION_WINDOW_BYTES + unread_bytes as u32);
         }
         self.unread.set(unread_bytes.saturating_sub(self.unread.account().paused_bytes()));
-        self.unread.account().record_backlog(self.unread.bytes());
     }
 }
