@@ -6,7 +6,6 @@
 
 mod authority;
 mod folder;
-mod issuing;
 mod revocation;
 mod revoke;
 mod wanted;
@@ -14,6 +13,7 @@ mod wanted;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use kvorum_authority::issuing::{self, Authority, IssueError, Subject};
 use kvorum_base::calendar::utc_text;
 use kvorum_base::golang::quote;
 use kvorum_net::certificate::CertificateFields;
@@ -25,7 +25,6 @@ use super::{OutputFormat, is_json, output_format};
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Flag, Parsed};
 use crate::print;
 use folder::{LockedFolder, read_certificates};
-use issuing::{Authority, Subject};
 use revocation::Revoked;
 use wanted::{CLIENTS, MEMBERS, USERS};
 
@@ -85,6 +84,16 @@ pub(super) const COMMAND: Command = Command {
         authority::COMMAND,
     ]),
 };
+
+impl From<IssueError> for Failure {
+    fn from(error: IssueError) -> Self {
+        let failure = Self::new(EXIT_ERROR, error.to_string());
+        match error {
+            IssueError::Expired => failure.with_detail("Replace it: see `kvorumutl certs authority --help`."),
+            IssueError::NoRandomness | IssueError::Library(_) => failure,
+        }
+    }
+}
 
 fn create(parsed: &Parsed) -> Result<(), Failure> {
     let wanted = wanted::subjects(parsed)?;

@@ -8,11 +8,11 @@
 
 use std::path::{Path, PathBuf};
 
+use kvorum_authority::issuing::{Authority, authority_certificate, authority_name};
 use kvorum_net::certs_dir::{CertsDir, Holder, files_text};
 use rcgen::KeyPair;
 
 use super::folder::{self, LockedFolder, Stored, read_certificates, read_key};
-use super::issuing::{Authority, authority_certificate, authority_name};
 use super::revocation::{Revoked, unrevoked_holders};
 use super::{DAYS, Keys, certs_dir, reissue, validity};
 use crate::command::{Action, Command, EXIT_ERROR, Failure, Parsed};

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kvorum_authority::issuing::end_of;
 use kvorum_base::golang;
 use kvorum_net::certificate::{CertificateFields, serials_that_revoke};
 use kvorum_net::certs_dir::{CertsDir, Holder};
@@ -16,7 +17,6 @@ use kvorum_net::identity;
 use rcgen::KeyPair;
 use rustix::fs::{FlockOperation, flock};
 
-use super::issuing::end_of;
 use crate::command::{EXIT_ERROR, Failure};
 use crate::print::print_bytes;
 use crate::utl::to_failure;

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use kvorum_authority::issuing::Authority;
 use kvorum_base::shell;
 use kvorum_net::certificate::{revoked_serials, serial_of_key};
 use kvorum_net::certs_dir::{CertsDir, Holder};
@@ -14,7 +15,6 @@ use kvorum_net::keys;
 use rcgen::KeyPair;
 
 use super::folder::{self, LockedFolder, Stored, read_certificates};
-use super::issuing::Authority;
 use crate::command::{EXIT_ERROR, Failure};
 
 /// The serial numbers in `ca.crl`.

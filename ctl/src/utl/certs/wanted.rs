@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use kvorum_authority::issuing::Subject;
 use kvorum_base::flags::list_items;
 use kvorum_base::golang::quote;
 use kvorum_base::urls::Url;
 use kvorum_net::certs_dir::{CertsDir, Holder, files_text};
 
 use super::folder;
-use super::issuing::Subject;
 use crate::command::{Failure, Flag, Parsed};
 
 pub const MEMBERS: Flag =

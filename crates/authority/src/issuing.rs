@@ -16,9 +16,6 @@ use rcgen::{
 };
 use tokio_rustls::rustls::pki_types::DnsName;
 
-use crate::command::{EXIT_ERROR, Failure};
-use crate::utl::to_failure;
-
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
 const AUTHORITY_VALIDITY: Duration = DAY.saturating_mul(3650);
@@ -28,6 +25,17 @@ const BACKDATING: Duration = Duration::from_secs(3600);
 
 /// Tools and probes on a member's machine connect to these.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// Why no certificate was made.
+#[derive(Debug, thiserror::Error)]
+pub enum IssueError {
+    #[error("the authority has expired")]
+    Expired,
+    #[error("the system gives no random numbers")]
+    NoRandomness,
+    #[error(transparent)]
+    Library(#[from] rcgen::Error),
+}
 
 /// What a certificate says about its holder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,14 +119,11 @@ impl Authority {
         subject: &Subject,
         key: &KeyPair,
         validity: Duration,
-    ) -> Result<String, Failure> {
-        let Ok(authority_validity) = self.end.duration_since(SystemTime::now()) else {
-            let remedy = "Replace it: see `kvorumutl certs authority --help`.";
-            return Err(Failure::new(EXIT_ERROR, "the authority has expired").with_detail(remedy));
-        };
+    ) -> Result<String, IssueError> {
+        let authority_validity = self.end.duration_since(SystemTime::now()).map_err(|_| IssueError::Expired)?;
         let is_member = matches!(subject, Subject::Member { .. });
         let names: Vec<String> = subject.hosts().into_iter().chain(is_member.then(|| MEMBER_MARK.to_owned())).collect();
-        let mut parameters = CertificateParams::new(names).map_err(|error| to_failure(&error))?;
+        let mut parameters = CertificateParams::new(names)?;
         parameters.distinguished_name = match subject {
             Subject::User { name } => distinguished_name(DnType::CommonName, name),
             _ => distinguished_name(DnType::OrganizationalUnitName, holder.name()),
@@ -129,11 +134,11 @@ impl Authority {
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         parameters.extended_key_usages.extend(is_member.then_some(ExtendedKeyUsagePurpose::ServerAuth));
         let certificate = dated(parameters, validity.min(authority_validity))?.signed_by(key, &self.issuer);
-        Ok(certificate.map_err(|error| to_failure(&error))?.pem())
+        Ok(certificate?.pem())
     }
 
     /// Returns a list of these serial numbers in DER, the only form that etcd reads. It ends with the authority.
-    pub fn revocation_list(&self, serials: &BTreeSet<Vec<u8>>) -> Result<Vec<u8>, Failure> {
+    pub fn revocation_list(&self, serials: &BTreeSet<Vec<u8>>) -> Result<Vec<u8>, IssueError> {
         let issued = SystemTime::now() - BACKDATING;
         let entry = |serial: &Vec<u8>| RevokedCertParams {
             serial_number: SerialNumber::from_slice(serial),
@@ -150,14 +155,14 @@ impl Authority {
             revoked_certs: serials.iter().map(entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        Ok(parameters.signed_by(&self.issuer).map_err(|error| to_failure(&error))?.der().to_vec())
+        Ok(parameters.signed_by(&self.issuer)?.der().to_vec())
     }
 }
 
 /// The self-signed certificate of an authority with this key, in PEM.
-pub fn authority_certificate(key: &KeyPair) -> Result<String, Failure> {
+pub fn authority_certificate(key: &KeyPair) -> Result<String, IssueError> {
     let certificate = dated(authority_parameters(key), AUTHORITY_VALIDITY)?.self_signed(key);
-    Ok(certificate.map_err(|error| to_failure(&error))?.pem())
+    Ok(certificate?.pem())
 }
 
 /// The name follows from the key, so that two authorities never share one, and a key finds its certificate.
@@ -185,9 +190,9 @@ fn distinguished_name(attribute: DnType, value: &str) -> DistinguishedName {
 }
 
 /// Adds the validity, and a serial number. rcgen would derive that from the key, and so repeat it in a renewal.
-fn dated(mut parameters: CertificateParams, validity: Duration) -> Result<CertificateParams, Failure> {
+fn dated(mut parameters: CertificateParams, validity: Duration) -> Result<CertificateParams, IssueError> {
     let mut serial = [0; 16];
-    aws_lc_rs::rand::fill(&mut serial).map_err(|_| to_failure("the system gives no random numbers"))?;
+    aws_lc_rs::rand::fill(&mut serial).map_err(|_| IssueError::NoRandomness)?;
     parameters.serial_number = Some(SerialNumber::from_slice(&serial));
     let now = SystemTime::now();
     parameters.not_before = (now - BACKDATING).into();

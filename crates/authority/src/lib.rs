@@ -1,0 +1,3 @@
+//! The certificate authority (CA) of a cluster.
+
+pub mod issuing;
