@@ -8,6 +8,8 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kvorum_net::certificate::CertificateFields;
 use kvorum_net::certs_dir::{AUTHORITY_PREFIX, Holder, MEMBER_MARK};
 use rcgen::{
@@ -18,13 +20,15 @@ use tokio_rustls::rustls::pki_types::DnsName;
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
-const AUTHORITY_VALIDITY: Duration = DAY.saturating_mul(3650);
+pub const AUTHORITY_VALIDITY: Duration = DAY.saturating_mul(3650);
 
 /// Certificates are valid this long before they were made, for machines whose clocks are behind.
 const BACKDATING: Duration = Duration::from_secs(3600);
 
 /// Tools and probes on a member's machine connect to these.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+const PEM_LINE_BYTES: usize = 48;
 
 /// Why no certificate was made.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +66,12 @@ impl Subject {
             }
         };
         Some(Self::Member { hosts: LOOPBACK.into_iter().map(str::to_owned).chain([host]).collect() })
+    }
+
+    /// A member that is reached at these hosts. Those for which no certificate can be valid are left out.
+    pub fn member_at<'a>(hosts: impl IntoIterator<Item = &'a str>) -> Self {
+        let all = hosts.into_iter().chain(LOOPBACK).filter_map(Self::member);
+        Self::Member { hosts: all.flat_map(|subject| subject.hosts()).collect() }
     }
 
     pub fn of(holder: &Holder, fields: &CertificateFields) -> Self {
@@ -103,13 +113,28 @@ impl Authority {
     pub fn new(key: KeyPair, certificate: &CertificateFields) -> Self {
         Self {
             name: authority_name(&key),
-            issuer: Issuer::new(authority_parameters(&key), key),
+            issuer: Issuer::new(authority_parameters(&key, BasicConstraints::Unconstrained), key),
             end: end_of(certificate),
         }
     }
 
     pub fn has_issued(&self, certificate: &CertificateFields) -> bool {
         certificate.issuer_common_name == self.name
+    }
+
+    /// Whether a certificate that should last for `lifetime` is due: it is another authority's, or half of its time has
+    /// passed. So is one that begins or ends too late, because the clock or the lifetime has changed.
+    pub fn should_renew(&self, certificate: &CertificateFields, lifetime: Duration, now: SystemTime) -> bool {
+        let (end, new_end) = (end_of(certificate), self.end.min(now + lifetime));
+        let has_begun = certificate.valid.0 <= unix_seconds(now);
+        !self.has_issued(certificate) || !has_begun || end + lifetime / 2 <= new_end || end > new_end + lifetime / 2
+    }
+
+    /// Signs the authority with the key `next`, so that whoever trusts this one accepts the certificates of that one.
+    pub fn link_to(&self, next: &KeyPair) -> Result<String, IssueError> {
+        let mut parameters = authority_parameters(next, BasicConstraints::Unconstrained);
+        parameters.use_authority_key_identifier_extension = true;
+        Ok(dated(parameters, AUTHORITY_VALIDITY)?.signed_by(next, &self.issuer)?.pem())
     }
 
     /// Returns the certificate in PEM.
@@ -159,9 +184,10 @@ impl Authority {
     }
 }
 
-/// The self-signed certificate of an authority with this key, in PEM.
-pub fn authority_certificate(key: &KeyPair) -> Result<String, IssueError> {
-    let certificate = dated(authority_parameters(key), AUTHORITY_VALIDITY)?.self_signed(key);
+/// The self-signed certificate of an authority with this key, in PEM. `depth` says whether it may sign other
+/// authorities.
+pub fn authority_certificate(key: &KeyPair, depth: BasicConstraints) -> Result<String, IssueError> {
+    let certificate = dated(authority_parameters(key, depth), AUTHORITY_VALIDITY)?.self_signed(key);
     Ok(certificate?.pem())
 }
 
@@ -171,14 +197,35 @@ pub fn authority_name(key: &KeyPair) -> String {
     format!("{AUTHORITY_PREFIX}{}", kvorum_base::ids::bytes_to_hex(&hash.as_ref()[..8]))
 }
 
+/// rcgen's default curve is P-384, which makes each handshake several times as expensive.
+pub fn new_key() -> Result<KeyPair, IssueError> {
+    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)
+}
+
 pub fn end_of(certificate: &CertificateFields) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(certificate.valid.1.max(0).unsigned_abs())
 }
 
-fn authority_parameters(key: &KeyPair) -> CertificateParams {
+pub fn unix_seconds(time: SystemTime) -> i64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs().try_into().unwrap_or(i64::MAX))
+}
+
+pub fn certificate_pem(der: &[u8]) -> String {
+    let lines: String = der.chunks(PEM_LINE_BYTES).map(|line| STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+}
+
+/// Bytes that nobody can guess.
+pub fn random<const COUNT: usize>() -> Result<[u8; COUNT], IssueError> {
+    let mut bytes = [0; COUNT];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| IssueError::NoRandomness)?;
+    Ok(bytes)
+}
+
+fn authority_parameters(key: &KeyPair, depth: BasicConstraints) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = distinguished_name(DnType::CommonName, &authority_name(key));
-    parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    parameters.is_ca = IsCa::Ca(depth);
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     parameters
 }
@@ -191,11 +238,38 @@ fn distinguished_name(attribute: DnType, value: &str) -> DistinguishedName {
 
 /// Adds the validity, and a serial number. rcgen would derive that from the key, and so repeat it in a renewal.
 fn dated(mut parameters: CertificateParams, validity: Duration) -> Result<CertificateParams, IssueError> {
-    let mut serial = [0; 16];
-    aws_lc_rs::rand::fill(&mut serial).map_err(|_| IssueError::NoRandomness)?;
+    let serial: [u8; 16] = random()?;
     parameters.serial_number = Some(SerialNumber::from_slice(&serial));
     let now = SystemTime::now();
     parameters.not_before = (now - BACKDATING).into();
     parameters.not_after = (now + validity).into();
     Ok(parameters)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_net::identity;
+
+    use super::*;
+    use crate::keyring::Keyring;
+
+    #[test]
+    fn a_certificate_is_due_at_half_of_its_time_and_after_a_change_of_clock_or_lifetime() {
+        let [authority, other] = [(); 2].map(|()| Keyring::new().expect("made").authority());
+        let key = new_key().expect("a key");
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        let issued = |lifetime| {
+            let pem = authority.issue(&Holder::User("ann".to_owned()), &Subject::Anonymous, &key, lifetime);
+            CertificateFields::parse(&identity::chain(pem.expect("issued").as_bytes()).expect("PEM")[0]).expect("DER")
+        };
+        let (certificate, now) = (issued(10 * DAY), SystemTime::now());
+
+        let is_due = |days: u32, at| authority.should_renew(&certificate, days * DAY, at);
+        assert!(!is_due(10, now) && !is_due(10, now + 4 * DAY));
+        assert!(is_due(10, now + 6 * DAY) && is_due(10, now + 400 * DAY) && is_due(10, now - DAY) && is_due(1, now));
+        assert!(other.should_renew(&certificate, 10 * DAY, now));
+
+        // A certificate that ends with its authority gains nothing by a renewal.
+        assert!(!authority.should_renew(&issued(AUTHORITY_VALIDITY), AUTHORITY_VALIDITY, now + 3000 * DAY));
+    }
 }

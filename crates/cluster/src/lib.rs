@@ -13,6 +13,7 @@ pub mod addresses;
 pub mod bootstrap;
 pub mod flags;
 pub mod forced;
+pub mod joining;
 pub mod lone_member;
 pub mod lost_majority;
 pub mod monitor;

@@ -49,6 +49,12 @@ pub fn healthy_voters_for_promotion(voters: usize) -> usize {
     majority(voters + 1) - 1
 }
 
+/// How many of `voters` must be healthy, so that the quorum survives the loss of a learner just after its promotion.
+/// The exception is a cluster of one: two voters always need each other.
+pub fn healthy_voters_for_join(voters: usize) -> usize {
+    majority(voters + 1).min(voters)
+}
+
 /// The number of started voters, which have published their names, and the number of all voters.
 fn started<'a>(voters: impl Iterator<Item = &'a Member>) -> (usize, usize) {
     voters.fold((0, 0), |(started, all), member| (started + usize::from(!member.name.is_empty()), all + 1))

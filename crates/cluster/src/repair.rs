@@ -33,9 +33,11 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use crate::PeerMembers;
-use crate::reconfiguration::{self, healthy_voters_for_promotion, healthy_voters_for_removal, majority};
+use crate::reconfiguration::{
+    self, healthy_voters_for_join, healthy_voters_for_promotion, healthy_voters_for_removal, majority,
+};
 use crate::start_mark::has_published;
-use crate::successor::{is_seat_of, is_successor, successor_id};
+use crate::successor::{has_joined, is_seat_of, is_successor, successor_id};
 use crate::survey::{Standing, Survey, Witness};
 use crate::verdict::Flags;
 
@@ -435,7 +437,8 @@ fn join_as(cluster: &PeerMembers, listed: &Member, survey: &Survey) -> Result<St
 /// everything that was committed a moment ago.
 pub fn promotion(cluster_id: u64, id: MemberId, survey: &Survey) -> Result<Proposal, Obstacle> {
     let cluster = survey.current_list(cluster_id).ok_or(Obstacle::NoQuorum)?;
-    require_voters(cluster, id, healthy_voters_for_promotion(cluster.voters().count()), survey)?;
+    let needed = if has_joined(id) { healthy_voters_for_join } else { healthy_voters_for_promotion };
+    require_voters(cluster, id, needed(cluster.voters().filter(|voter| voter.id != id).count()), survey)?;
     propose(cluster, survey, reconfiguration::promote_change(id))
 }
 

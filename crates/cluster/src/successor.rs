@@ -11,6 +11,12 @@ use crate::start_mark::has_published;
 /// A copy of a disk is recognized for this many repairs after it was made.
 const SUCCESSORS_MAX: usize = 100;
 
+/// The bit of the [mark](with_mark) that is inverted in the id of a joiner.
+const JOINER_FLAG: u64 = 1;
+
+/// The bits of a joiner's id below the hash of its name: the mark, and 16 random ones.
+const NAME_SHIFT: u32 = 48;
+
 pub(crate) fn is_successor(member: &Member, id: MemberId) -> bool {
     let is_learner = member.is_learner && !promotes_itself(member.id);
     let next = |id: &MemberId| Some(successor_id(&Member { id: *id, is_learner, ..member.clone() }));
@@ -28,12 +34,29 @@ pub(crate) fn successor_id(old: &Member) -> MemberId {
     MemberId(if !old.is_learner || promotes_itself(old.id) { with_mark(hash) } else { hash })
 }
 
-/// Whether a repair has added the member with this id in the place of a voter, so that it asks for its own promotion.
-/// A learner that an operator has added never does.
+/// The id of a member that `kvorum join` adds. It begins with a hash of the name, which the member list lacks until the
+/// member has its data.
+pub fn joiner_id(name: &str, random: u16) -> MemberId {
+    let name_hash = ids::member_id(&[name], "", None) >> NAME_SHIFT;
+    MemberId(with_mark(name_hash << NAME_SHIFT | u64::from(random) << u32::BITS) ^ JOINER_FLAG)
+}
+
+/// Whether `kvorum join` has added the member with this id.
+pub fn has_joined(id: MemberId) -> bool {
+    with_mark(id.0) ^ JOINER_FLAG == id.0
+}
+
+/// Whether the member with this id has joined under this name, or one with the same hash.
+pub(crate) fn has_joined_as(id: MemberId, name: &str) -> bool {
+    has_joined(id) && id.0 >> NAME_SHIFT == joiner_id(name, 0).0 >> NAME_SHIFT
+}
+
+/// Whether the member with this id asks for its own promotion: it has joined, or a repair has added it in the place of
+/// a voter. A learner that an operator has added never does.
 ///
 /// The mark is part of the id, and not of a file, because the disk may be lost again before the promotion.
 pub fn promotes_itself(id: MemberId) -> bool {
-    with_mark(id.0) == id.0
+    with_mark(id.0) == id.0 || has_joined(id)
 }
 
 /// Replaces the lower half of `id` by a checksum of its upper half.

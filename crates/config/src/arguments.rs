@@ -295,6 +295,22 @@ impl Values {
         self.given.insert(flag.name);
     }
 
+    /// Takes the values of the flags that only `other` has given. A file always counts as giving two flags, so these
+    /// two must also differ from their defaults.
+    pub fn add_missing(&mut self, other: Values) {
+        let always_given = [flags::ADVERTISE_CLIENT_URLS.flag, flags::INITIAL_CLUSTER.flag];
+        let sets = |values: &Values, flag: &Flag| {
+            values.is_given(flag) && !(flag.is_in(&always_given) && values.is_default(flag))
+        };
+        for flag in FLAGS {
+            if sets(&other, flag) && !sets(self, flag) {
+                self.values.insert(flag.name, other.value(flag).clone());
+                self.given.insert(flag.name);
+            }
+        }
+        self.unused.extend(other.unused);
+    }
+
     /// Gives a flag a value that follows from another flag, without marking the flag as given.
     pub fn replace_default(&mut self, flag: &Flag, text: &str) {
         let value = Value::parse(flag, text, self.value(flag)).expect("the program sets only valid values");

@@ -2,14 +2,20 @@
 //! makes the default URLs https. The flag promises mutual TLS, so every setting that would weaken or replace mutual TLS
 //! is refused.
 
+use std::time::Duration;
+
 use kvorum_base::golang::{self, quote};
 use kvorum_base::urls::{Scheme, Url};
 use kvorum_net::certs_dir::{CertsDir, Holder, MEMBER_MARK, files_text};
 
 use super::arguments::Values;
 use super::flags::{self, Flag, TypedFlag};
+use super::saved::SavedFiles;
 use super::tls::{CLIENT_FLAGS, PEER_FLAGS};
 use super::{ConfigError, DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, error};
+
+/// A member looks at its certificate at most once a second, and must get several chances to renew it.
+const CERTIFICATE_LIFETIME_MIN: Duration = Duration::from_secs(10);
 
 const URL_FLAGS: [TypedFlag<Vec<Url>>; 5] = [
     flags::LISTEN_CLIENT_URLS,
@@ -21,6 +27,14 @@ const URL_FLAGS: [TypedFlag<Vec<Url>>; 5] = [
 
 pub(super) fn apply(values: &mut Values) -> Result<(), ConfigError> {
     let folder = values.get(&flags::CERTS_DIR);
+    let saved = SavedFiles::in_directory(values.data_dir());
+    if saved.certs.keyring().exists() && !saved.settings.exists() && !values.is_given(&flags::NAME) {
+        return error(format!(
+            "{} is missing. Repeat an interrupted `kvorum init` or `kvorum join`. Otherwise copy that file from \
+             another member, and correct its name and URLs",
+            saved.settings.display()
+        ));
+    }
     if folder.is_empty() {
         return Ok(());
     }
@@ -28,11 +42,12 @@ pub(super) fn apply(values: &mut Values) -> Result<(), ConfigError> {
     let folder = CertsDir::new(folder);
     let member = Holder::Member(values.get(&flags::NAME));
 
-    for side in [CLIENT_FLAGS, PEER_FLAGS] {
+    let of_clients = if folder.keyring().exists() { folder.trusted_clients() } else { folder.authorities() };
+    for (side, trusted) in [(CLIENT_FLAGS, of_clients), (PEER_FLAGS, folder.authorities())] {
         let files = [
             (side.cert_file, folder.certificate(&member)),
             (side.key_file, folder.key(&member)),
-            (side.trusted_ca_file, folder.authorities()),
+            (side.trusted_ca_file, trusted),
         ];
         for (flag, path) in &files {
             if !values.get(flag).is_empty() {
@@ -55,7 +70,32 @@ pub(super) fn apply(values: &mut Values) -> Result<(), ConfigError> {
     {
         values.replace_default(&flags::PEER_CERT_ALLOWED_HOSTNAME, MEMBER_MARK);
     }
-    check_certificate_exists(&folder, &member)
+
+    // A member with a keyring makes its certificate itself. One that has lost it would ignore later revocations.
+    if folder.keyring().exists() {
+        Ok(())
+    } else if folder.path() == saved.certs.path() && folder.trusted_clients().exists() {
+        error(format!(
+            "{} is missing. If this member was removed from its cluster, stop it, or run `kvorum join --reset`. \
+             Otherwise copy that file from another member",
+            folder.keyring().display()
+        ))
+    } else if folder.path() == saved.certs.path() && !folder.path().exists() {
+        error(format!(
+            "{} is missing. Mount the volume of the data directory. If its data are lost, run `kvorum join` with a \
+             token from `kvorumctl token create`",
+            folder.path().display()
+        ))
+    } else {
+        check_certificate_exists(&folder, &member)
+    }
+}
+
+pub(super) fn certificate_lifetime(values: &Values) -> Result<Duration, ConfigError> {
+    match values.get(&flags::CERTIFICATE_LIFETIME).or_zero() {
+        lifetime if lifetime >= CERTIFICATE_LIFETIME_MIN => Ok(lifetime),
+        _ => error(format!("--certificate-lifetime must be at least {}s", CERTIFICATE_LIFETIME_MIN.as_secs())),
+    }
 }
 
 /// Whether etcd's TLS flags give the client port or the peer port a certificate, from a file or generated.

@@ -1,7 +1,7 @@
 //! A member that listens on `0.0.0.0` and would advertise its default URL with `localhost` advertises the address of
 //! the machine instead, as etcd does: that of the interface with the default route.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Config, DEFAULT_INITIAL_CLUSTER, DEFAULT_NAME, Notice};
 use kvorum_base::urls::Url;
@@ -58,21 +58,36 @@ fn default_interface(routes: &str) -> Option<&str> {
     })
 }
 
-#[allow(unsafe_code)]
 fn address_of(interface: &str) -> Option<Ipv4Addr> {
+    interface_addresses().into_iter().find_map(|(name, address)| match address {
+        IpAddr::V4(address) if name == interface => Some(address),
+        _ => None,
+    })
+}
+
+/// The IP addresses of this machine's network interfaces that are up, each with the interface's name.
+#[allow(unsafe_code)]
+pub fn interface_addresses() -> Vec<(String, IpAddr)> {
     let mut list = std::ptr::null_mut();
-    // SAFETY: the system's list is only read, and freed afterwards. An address of the family AF_INET is a
-    // `sockaddr_in`.
+    // SAFETY: the system's list is only read, and freed afterwards. The family of an address says which type it has.
     unsafe {
         if libc::getifaddrs(&raw mut list) != 0 {
-            return None;
+            return Vec::new();
         }
-        let found = std::iter::successors(list.as_ref(), |entry| entry.ifa_next.as_ref())
-            .filter(|entry| std::ffi::CStr::from_ptr(entry.ifa_name).to_bytes() == interface.as_bytes())
-            .find(|entry| entry.ifa_addr.as_ref().is_some_and(|address| i32::from(address.sa_family) == libc::AF_INET))
-            .map(|entry| entry.ifa_addr.cast::<libc::sockaddr_in>().read_unaligned().sin_addr.s_addr);
+        let entries = std::iter::successors(list.as_ref(), |entry| entry.ifa_next.as_ref());
+        let found = entries.filter(|entry| entry.ifa_flags & libc::IFF_UP.cast_unsigned() != 0).filter_map(|entry| {
+            let address: IpAddr = match i32::from(entry.ifa_addr.as_ref()?.sa_family) {
+                libc::AF_INET => {
+                    entry.ifa_addr.cast::<libc::sockaddr_in>().read_unaligned().sin_addr.s_addr.to_ne_bytes().into()
+                }
+                libc::AF_INET6 => entry.ifa_addr.cast::<libc::sockaddr_in6>().read_unaligned().sin6_addr.s6_addr.into(),
+                _ => return None,
+            };
+            Some((std::ffi::CStr::from_ptr(entry.ifa_name).to_string_lossy().into_owned(), address))
+        });
+        let found = found.collect();
         libc::freeifaddrs(list);
-        found.map(|address| Ipv4Addr::from(u32::from_be(address)))
+        found
     }
 }
 

@@ -309,6 +309,9 @@ flags! {
         /// Folder from 'kvorumutl certs', with ca.crt, member-${name}.crt and member-${name}.key. Gives both ports
         /// mutual TLS; their URLs must be https.
         CERTS_DIR: Text = "certs-dir", default "";
+        /// How long the certificates last that a member of 'kvorum init' or 'kvorum join' issues for itself. It renews
+        /// them after half of that time.
+        CERTIFICATE_LIFETIME: Duration = "certificate-lifetime", default "2160h";
         /// The memory that the member may use, in bytes, if it cannot find its limit or shares the machine (0: the
         /// limit that it finds). A lower limit of the cgroup or the machine still applies.
         MEMORY_LIMIT_BYTES: Unsigned = "memory-limit-bytes", default "0";

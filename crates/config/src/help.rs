@@ -12,6 +12,13 @@ Usage:
   kvorum [flags]
     Start a server: a member of a new cluster, or of the one that its data directory belongs to.
 
+  kvorum init
+    Make a secure cluster on this machine, and print the command for further machines. With --help it explains its own \
+flags.
+
+  kvorum join TOKEN
+    Make this machine a member of that cluster. With --help it explains its own flags.
+
   kvorum --check [flags]
     Report what a start with these flags would refuse, or do differently from etcd. Changes nothing; etcd may be \
 running.

@@ -8,8 +8,9 @@
 //! member would lack authentication, TLS or encryption. All log lines about settings are a [`Notice`], because logging
 //! is not set up yet.
 //!
-//! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the folder of
-//! `--certs-dir`, and the machine's address and memory if a default depends on them. Before it applies a setting with
+//! This crate starts nothing and changes nothing. It reads only the file of `--config-file`, the settings in the data
+//! directory, the folder of `--certs-dir`,
+//! and the machine's address and memory if a default depends on them. Before it applies a setting with
 //! the name of an older etcd, it also checks that the machine permits the setting. If a path looks like a mistake, it
 //! checks whether the path exists.
 //!
@@ -42,6 +43,7 @@ mod old_names;
 mod packages;
 mod parsing;
 mod review;
+mod saved;
 mod setting;
 mod spelling;
 mod tentative;
@@ -59,6 +61,7 @@ use kvorum_telemetry::log::{Level, LogConfig, Value as LogValue};
 pub use crate::limits::{BufferLimits, ConnectionLimits, CopyLimits, ProposalLimits};
 pub use archive::ArchiveConfig;
 pub use arguments::{command_to_repeat, without_secrets};
+pub use default_host::interface_addresses;
 pub use discovery::{DiscoveryConfig, DiscoveryService, DiscoveryTls};
 pub use gates::FeatureGates;
 pub use help::{USAGE, flags_text, manual_page, version_text};
@@ -67,6 +70,7 @@ pub use kvorum_replica::auto_compaction::AutoCompaction;
 pub use kvorum_telemetry::traces::TracesConfig;
 pub use misconfiguration::Misconfiguration;
 pub use parsing::{Command, config_file, parse, parse_text, parse_with_mistake};
+pub use saved::SavedFiles;
 pub use spelling::similar_flag;
 pub use tls::is_secure;
 pub use types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, Password, RequestsConfig, StoreConfig};

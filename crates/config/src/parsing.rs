@@ -15,6 +15,7 @@ use kvorum_telemetry::log::{Level, LogConfig, Value as LogValue};
 use super::arguments::Values;
 use super::flags::{self, Nanoseconds};
 use super::memory::{default_value_budget, find_plan, proposal_bytes};
+use super::saved::SavedFiles;
 use super::types::{AuthConfig, ClusterConfig, Config, FilesConfig, ListenConfig, RequestsConfig, StoreConfig};
 use super::{
     AutoCompaction, ClusterState, ConfigError, ConnectionLimits, CopyLimits, DEFAULT_CATCHUP_ENTRIES,
@@ -70,11 +71,15 @@ pub fn parse_with_mistake(arguments: &[String], environment: &[(String, String)]
     values.record_empty_variables(&environment);
     if let Some(path) = file_named_by(&values, &environment) {
         let mut notices = Vec::new();
-        let (mut of_file, extras) = read_content(&path, &read_file(&path)?, &mut notices)?;
+        let (mut of_file, mut extras) = read_content(&path, &read_file(&path)?, &mut notices)?;
         of_file.root_password = values.root_password.take();
         beside_file::apply(&mut of_file, &path, values, &environment, &mut notices)?;
         if let Err(error) = demands.check_data_dir(of_file.data_dir()) {
             return Err(Failure::refused(error.to_string(), notices).into());
+        }
+        let saved = add_saved_settings(&mut of_file, &mut notices)?;
+        if extras.client_allowed_cns.is_empty() {
+            extras.client_allowed_cns = saved.client_allowed_cns;
         }
         return finish(of_file, &extras, notices);
     }
@@ -89,7 +94,25 @@ pub fn parse_with_mistake(arguments: &[String], environment: &[(String, String)]
         !special
     });
     values.read_environment(&environment, &mut notices)?;
-    finish(values, &file::FileOnlySettings::default(), notices)
+    let extras = add_saved_settings(&mut values, &mut notices)?;
+    finish(values, &extras, notices)
+}
+
+/// Adds the settings that `kvorum init` or `kvorum join` has saved in the data directory, if there are any.
+fn add_saved_settings(values: &mut Values, notices: &mut Vec<Notice>) -> Result<file::FileOnlySettings, Failure> {
+    let files = SavedFiles::in_directory(values.data_dir());
+    if !files.settings.exists() {
+        return Ok(file::FileOnlySettings::default());
+    }
+
+    let path = files.settings.display().to_string();
+    let mut saved = Values::defaults();
+    let read = file::read(&read_file(&path)?, &mut saved, notices).map_err(|reason| format!("{path}: {reason}"));
+    let extras = read.and_then(|extras| files.apply(saved, values).map(|()| extras));
+    let extras = extras.map_err(|message| Failure::refused(message, std::mem::take(notices)))?;
+    let fields = vec![("path", LogValue::Text(path))];
+    notices.push(Notice::new(Level::Info, "loaded the settings in the data directory", fields));
+    Ok(extras)
 }
 
 /// The path from `--config-file` or `ETCD_CONFIG_FILE`.
@@ -300,6 +323,8 @@ impl Config {
                 client_auto_tls: values.get(&flags::AUTO_TLS),
                 peer_auto_tls: values.get(&flags::PEER_AUTO_TLS),
                 self_signed_cert_validity_years: values.get(&flags::SELF_SIGNED_CERT_VALIDITY),
+                certs_dir: Some(values.get(&flags::CERTS_DIR)).filter(|path| !path.is_empty()).map(PathBuf::from),
+                certificate_lifetime: certs_dir::certificate_lifetime(values)?,
                 socket_reuse_port: values.get(&flags::SOCKET_REUSE_PORT),
                 socket_reuse_address: values.get(&flags::SOCKET_REUSE_ADDRESS),
             },

@@ -86,6 +86,9 @@ pub struct ListenConfig {
     pub peer_auto_tls: bool,
     /// How long generated certificates are valid.
     pub self_signed_cert_validity_years: u64,
+    /// `--certs-dir`. If the folder has a keyring, the member issues its own certificates.
+    pub certs_dir: Option<PathBuf>,
+    pub certificate_lifetime: Duration,
     pub socket_reuse_port: bool,
     pub socket_reuse_address: bool,
 }

@@ -67,6 +67,8 @@ pub struct CertificateFields {
     pub valid: (i64, i64),
     /// Object identifiers in `extendedKeyUsage`; none allow every use.
     pub extended_key_usages: Vec<String>,
+    /// Whether its `basicConstraints` say that it is no authority.
+    pub is_end_entity: bool,
 }
 
 impl CertificateFields {
@@ -214,8 +216,12 @@ impl Certificate {
                 ExtensionValue::DistributionPoints { has_relative_name: true } => {
                     return Err(Fault::RelativeDistributionPoint);
                 }
-                ExtensionValue::BasicConstraints { has_valid_path_length: false } => {
+                ExtensionValue::BasicConstraints { has_valid_path_length: false, .. } => {
                     return Err(Fault::PathLength);
+                }
+                ExtensionValue::BasicConstraints { is_authority, .. } => {
+                    self.fields.is_end_entity = !is_authority;
+                    true
                 }
                 ExtensionValue::IssuerHint if extension.is_critical => {
                     return Err(Fault::CriticalExtension(extension.id.clone()));

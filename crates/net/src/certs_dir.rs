@@ -13,6 +13,13 @@ pub const MEMBER_MARK: &str = "member.kvorum.invalid";
 /// The name of every authority that `kvorumutl certs` makes begins with this, so each certificate that it signs has it.
 pub const AUTHORITY_PREFIX: &str = "kvorum-ca-";
 
+/// Where `kvorumctl` looks for credentials if no flag names any. `kvorum init` and `kvorum join` put a link there.
+pub fn default_of_tools() -> Option<CertsDir> {
+    let given = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+    let settings = given.or_else(|| Some(std::env::home_dir()?.join(".config")))?;
+    Some(CertsDir::new(settings.join("kvorum/certs")))
+}
+
 /// Whom a certificate is for. `Display` is the name of its files without the extension.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
@@ -70,6 +77,26 @@ impl CertsDir {
     /// The revocation list, which exists once a certificate was revoked.
     pub fn revocation_list(&self) -> PathBuf {
         self.0.join("ca.crl")
+    }
+
+    /// The authority with its key, in the folder of a member that issues its own certificates.
+    pub fn keyring(&self) -> PathBuf {
+        self.0.join("keyring.json")
+    }
+
+    /// What the client port of such a member trusts: the authorities, and the recorded certificates of earlier ones.
+    pub fn trusted_clients(&self) -> PathBuf {
+        self.0.join("clients.crt")
+    }
+
+    /// The client URLs of the voters, separated by commas.
+    pub fn endpoints(&self) -> PathBuf {
+        self.0.join("endpoints")
+    }
+
+    /// The members, in the form of `--initial-cluster`. The file exists once the cluster does.
+    pub fn initial_cluster(&self) -> PathBuf {
+        self.0.join("initial-cluster")
     }
 
     /// The folders whose revocation list applies to a file of trusted authorities, whatever its name is. If the file

@@ -3,7 +3,8 @@
 //!
 //! In reading order: configuration ([`TlsOptions`], `versions`), files that are reloaded when they change (`files`,
 //! `own_certificate`), certificate verification (`verify`, `names`, `revocation`, on top of [`crate::trust`]), both
-//! sides of a handshake ([`IncomingTls`], [`OutgoingTls`]), self-signed certificates (`self_signed`), and when
+//! sides of a handshake ([`IncomingTls`], [`OutgoingTls`]), connections of machines that join ([`enrollment`]),
+//! self-signed certificates (`self_signed`), and when
 //! certificates end ([`Lifetimes`]).
 //!
 //! Every handshake uses the current contents of the files: certificate, key, authorities and revocation list. Sessions
@@ -12,6 +13,7 @@
 //! connection ends when its certificate is revoked. Nothing is accepted unchecked. Nothing here logs a key or any
 //! content of its file.
 
+pub mod enrollment;
 mod error;
 mod files;
 mod incoming;

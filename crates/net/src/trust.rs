@@ -79,6 +79,12 @@ impl Trusted {
         Ok(Self(certificates.into()))
     }
 
+    /// Trusts one certificate.
+    #[cfg(feature = "member")]
+    pub(crate) fn of_der(der: &[u8]) -> Result<Self, Malformed> {
+        Ok(Self([Certificate::parse(der)?].into()))
+    }
+
     /// Trusts the operating system's certificate authorities; there may be none.
     #[must_use]
     pub fn system() -> Self {
@@ -96,9 +102,13 @@ impl Trusted {
         &self.0
     }
 
-    /// The subjects, by which a client can choose among its certificates.
+    /// The subjects, by which a client can choose among its certificates. There are none if a client's own certificate
+    /// is trusted: Go and Java send no certificate unless the list is empty or has its issuer.
     #[must_use]
     pub fn subjects(&self) -> Vec<DistinguishedName> {
+        if self.0.iter().any(|certificate| certificate.fields.is_end_entity) {
+            return Vec::new();
+        }
         self.0.iter().map(|certificate| certificate.subject.clone().into()).collect()
     }
 

@@ -234,6 +234,11 @@ impl AuthState {
         roles.map(move |role| role.intervals(access))
     }
 
+    /// The keys of a role's permissions; `None` if there is no such role.
+    pub fn permission_keys(&self, role: &str) -> Option<impl Iterator<Item = &[u8]> + use<'_>> {
+        Some(self.roles.get(role)?.record.key_permission.iter().map(|permission| &permission.key[..]))
+    }
+
     /// Whether a user has the role with this name.
     pub fn has_role(&self, user: &str, role: &str) -> bool {
         self.users.get(user).is_some_and(|user| user.record.roles.iter().any(|other| other == role))

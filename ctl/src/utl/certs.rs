@@ -183,7 +183,7 @@ fn reissue(
     let mut issued = Vec::new();
     for holder in holders {
         let subject = Subject::of(holder, &folder::certificate_of(&folder.files, holder)?.fields);
-        let key = if keys == Keys::New { folder::new_key()? } else { existing_key(&folder.files, holder)? };
+        let key = if keys == Keys::New { issuing::new_key()? } else { existing_key(&folder.files, holder)? };
         revoked.refuse_key(holder, &key)?;
         issued.push((holder, authority.issue(holder, &subject, &key, validity)?, key));
     }

@@ -39,6 +39,8 @@ pub struct Lifecycle {
     failure: OnceLock<String>,
     /// Set if the member has stopped because its data have diverged from the cluster's.
     pub divergence: OnceLock<Divergence>,
+    /// Set if the member stops because its own cluster has removed it, and no repair can bring it back.
+    pub is_removed_for_good: AtomicBool,
 }
 
 impl Lifecycle {

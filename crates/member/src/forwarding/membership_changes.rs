@@ -35,6 +35,13 @@ pub async fn add(core: &Core, peer_urls: &[String], learner: bool) -> Result<(Me
     Ok((member, members))
 }
 
+/// Adds the learner of a machine that joins. The caller has checked the cluster's health.
+pub async fn add_joiner(core: &Core, id: MemberId, peer_url: String) -> Result<Vec<Member>, EtcdError> {
+    let learner = Member { id, peer_urls: vec![peer_url], is_learner: true, ..Member::default() };
+    let learners_max = usize::try_from(core.config.cluster.max_learners).unwrap_or(0);
+    configure(core, reconfiguration::add_change(&learner, learners_max)).await
+}
+
 pub async fn remove(core: &Core, id: MemberId) -> Result<Vec<Member>, EtcdError> {
     catch_up(core).await;
     if core.config.cluster.strict_reconfig_check {

@@ -11,7 +11,7 @@ use kvorum_api::kvorumpb::Repair;
 use kvorum_base::repeats::RepeatLimit;
 use kvorum_cluster::PeerMembers;
 use kvorum_cluster::repair::{self, Local, Remains, Room};
-use kvorum_cluster::successor::promotes_itself;
+use kvorum_cluster::successor::{has_joined, promotes_itself};
 use kvorum_cluster::survey::Survey;
 use kvorum_cluster::verdict::Flags;
 use kvorum_config::Config;
@@ -27,7 +27,7 @@ use kvorum_store::{Member, Membership};
 use crate::core::Core;
 use crate::core::outages::Outage;
 
-const AWAITS_PROMOTION_TEXT: &str = "this repaired member waits for its promotion to a voter";
+const AWAITS_PROMOTION_TEXT: &str = "this new or repaired member waits for its promotion to a voter";
 
 /// What a running member needs to find out whether a start could repair it.
 #[derive(Clone)]
@@ -103,7 +103,7 @@ async fn check_stop(core: &Core, dialer: &Dialer, files: &RepairFiles) -> anyhow
     Ok(repair::check_stop(&local, member_id, &cluster, &survey)?)
 }
 
-/// Whether a repair has added this member in the place of a voter, and it does not vote yet.
+/// Whether this member has joined, or a repair has added it in the place of a voter, and it does not vote yet.
 pub fn awaits_promotion(core: &Core) -> bool {
     let own = core.config.member_id;
     // The cached flag decides what clients get, and is updated a moment after the member list.
@@ -112,7 +112,8 @@ pub fn awaits_promotion(core: &Core) -> bool {
 
 /// The learners that repairs have added in the place of voters, for `kvorumctl why`.
 pub fn repairing_members(members: &Membership) -> Vec<u64> {
-    let repairing = members.members.values().filter(|member| member.is_learner && promotes_itself(member.id));
+    let is_repairing = |member: &&Member| member.is_learner && promotes_itself(member.id) && !has_joined(member.id);
+    let repairing = members.members.values().filter(is_repairing);
     repairing.map(|member| member.id.0).collect()
 }
 
@@ -124,13 +125,17 @@ pub fn last(core: &Core) -> Option<Repair> {
     Some(Repair { age_milliseconds, awaits_promotion: awaits_promotion(core) })
 }
 
-/// If a repair has added this member as a learner, proposes its promotion once it has caught up, until it votes.
+/// If a join or a repair has added this member as a learner, proposes its promotion once it has caught up, until it
+/// votes.
 pub async fn become_voter(core: &Core, dialer: &Dialer) {
     if !awaits_promotion(core) {
         return;
     }
 
-    core.records.outlook.rejoined_unix_seconds.get_or_init(unix_seconds);
+    let is_repair = !has_joined(core.config.member_id);
+    if is_repair {
+        core.records.outlook.rejoined_unix_seconds.get_or_init(unix_seconds);
+    }
     let lines = RepeatLimit::per_minute(1);
     let mut pauses = Pauses::default();
     while awaits_promotion(core) {
@@ -145,7 +150,11 @@ pub async fn become_voter(core: &Core, dialer: &Dialer) {
         tokio::time::sleep(pauses.take()).await;
     }
     kvorum_telemetry::log::withdraw_warning(AWAITS_PROMOTION_TEXT);
-    tracing::info!("the repair of this member is complete; it votes again");
+    if is_repair {
+        tracing::info!("the repair of this member is complete; it votes again");
+    } else {
+        tracing::info!("this member has joined its cluster, and votes");
+    }
 }
 
 async fn propose_promotion(core: &Core, dialer: &Dialer) -> anyhow::Result<()> {

@@ -223,6 +223,7 @@ impl PeerBridge {
                 return core.fail(found);
             }
 
+            core.lifecycle.is_removed_for_good.store(!is_left_behind, Ordering::Release);
             std::thread::sleep(grace);
             tracing::warn!(error = "the member has been permanently removed from the cluster", "server error");
             let hint = "if nobody removed this member, another was started with --force-new-cluster: then keep the \

@@ -61,6 +61,7 @@ pub enum ExtensionValue {
         has_relative_name: bool,
     },
     BasicConstraints {
+        is_authority: bool,
         has_valid_path_length: bool,
     },
     /// Key usage, and the rules for policies.
@@ -303,11 +304,11 @@ unsafe fn extension_value(extension: *const sys::X509_EXTENSION) -> Option<Exten
                 ExtensionValue::DistributionPoints { has_relative_name: names.any(|name| name.type_ != 0) }
             }),
             sys::NID_basic_constraints => decode(&|constraints| {
-                let length = (*constraints.cast::<sys::BASIC_CONSTRAINTS>()).pathlen;
+                let sys::BASIC_CONSTRAINTS { ca, pathlen: length } = *constraints.cast();
                 let mut value = 0;
                 let is_valid = length.is_null()
                     || (succeeded(sys::ASN1_INTEGER_get_int64(&raw mut value, length)).is_some() && value >= 0);
-                ExtensionValue::BasicConstraints { has_valid_path_length: is_valid }
+                ExtensionValue::BasicConstraints { is_authority: ca != 0, has_valid_path_length: is_valid }
             }),
             sys::NID_key_usage
             | sys::NID_policy_constraints

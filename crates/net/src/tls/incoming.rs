@@ -11,8 +11,9 @@ use crate::listener::remote_address;
 use crate::stream::{ReadAhead, Stream};
 use crate::trust::explain;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::server::NoServerSessionStorage;
+use tokio::sync::mpsc;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::{Acceptor, NoServerSessionStorage};
 use tokio_rustls::rustls::{
     AlertDescription, CertificateError, Error as TlsError, InvalidMessage, PeerIncompatible, PeerMisbehaved,
     ServerConfig,
@@ -25,7 +26,7 @@ use super::options::TlsOptions;
 use super::own_certificate::OwnCertificate;
 use super::revocation::Revocations;
 use super::verify::{ClientVerifier, load_trusted, name_not_allowed};
-use super::{HANDSHAKE_TIMEOUT, SetupError};
+use super::{HANDSHAKE_TIMEOUT, SetupError, enrollment};
 use kvorum_base::repeats::RepeatLimits;
 
 /// Settings that differ between ports.
@@ -50,8 +51,17 @@ pub struct IncomingTls {
     certificate: Arc<OwnCertificate>,
     /// Holds the authorities.
     config: LastGood<ServerConfig>,
+    /// Who gets the connections of the [`enrollment`] protocol, and their configuration.
+    enrollment: Option<(mpsc::Sender<Accepted>, LastGood<ServerConfig>)>,
     rejection_log_limits: RepeatLimits,
     lifetimes: Arc<Lifetimes>,
+}
+
+/// Who serves a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Audience {
+    Regular,
+    Enrollment,
 }
 
 /// Why a connection was rejected.
@@ -82,6 +92,7 @@ impl IncomingTls {
             refused: Arc::default(),
             certificate_failure: parking_lot::Mutex::default(),
             config: LastGood::new(),
+            enrollment: None,
             rejection_log_limits: RepeatLimits::per_minute(1),
         };
         tls.current()?;
@@ -90,6 +101,13 @@ impl IncomingTls {
             load_certified_key(&mut reader, files)?;
         }
         Ok(tls)
+    }
+
+    /// Hands the connections that ask for the [`enrollment`] protocol to `receiver`, with or without a certificate.
+    /// [`Self::accept`] never returns such a connection.
+    #[must_use]
+    pub fn with_enrollment(self, receiver: mpsc::Sender<Accepted>) -> Self {
+        Self { enrollment: Some((receiver, LastGood::new())), ..self }
     }
 
     /// Checks that the revocation lists are usable. As in etcd, a port opens without them, but refuses every handshake.
@@ -109,27 +127,29 @@ impl IncomingTls {
     }
 
     fn current(&self) -> Result<Arc<ServerConfig>, SetupError> {
-        self.config.get(|reader| self.load(reader))
+        self.config.get(|reader| self.load(reader, Audience::Regular))
     }
 
-    fn load(&self, reader: &mut FileReader) -> Result<ServerConfig, SetupError> {
+    fn load(&self, reader: &mut FileReader, audience: Audience) -> Result<ServerConfig, SetupError> {
         let options = &self.options;
         let builder = ServerConfig::builder_with_provider(options.versions.provider())
             .with_protocol_versions(&options.versions.protocols())?;
         let builder = if options.demands_certificates() {
             let trusted = load_trusted(reader, options.trusted_ca_file.as_deref())?;
-            let verifier = ClientVerifier::new(
+            let mut verifier = ClientVerifier::new(
                 trusted,
                 options.allowed_names(),
                 self.revocations.clone(),
                 Arc::clone(&self.refused),
             );
+            verifier.is_mandatory = audience == Audience::Regular;
             builder.with_client_cert_verifier(Arc::new(verifier))
         } else {
             builder.with_no_client_auth()
         };
         let mut config = builder.with_cert_resolver(Arc::<OwnCertificate>::clone(&self.certificate));
-        config.alpn_protocols = self.checks.protocols.iter().map(|name| name.to_vec()).collect();
+        let protocols = if audience == Audience::Regular { self.checks.protocols } else { &[enrollment::PROTOCOL] };
+        config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         // A resumed session would rely on earlier certificates, authorities and revocation lists.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -147,7 +167,12 @@ impl IncomingTls {
         let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(socket, address, preferred)).await;
         let timed_out = || Rejection::new(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake: i/o timeout"));
         match result.unwrap_or_else(|_| Err(timed_out())) {
-            Ok(accepted) => Some(accepted),
+            Ok((accepted, Audience::Regular)) => Some(accepted),
+            Ok((accepted, Audience::Enrollment)) => {
+                // A receiver that is busy or gone closes the connection, and the caller tries again.
+                drop(self.enrollment.as_ref()?.0.try_send(accepted));
+                None
+            }
             Err(rejection) => {
                 self.log_rejection(address, &rejection);
                 None
@@ -166,12 +191,20 @@ impl IncomingTls {
         socket: TcpStream,
         address: SocketAddr,
         preferred: Option<&[u8]>,
-    ) -> Result<Accepted, Rejection> {
-        let mut config = self.current().map_err(|error| Rejection::new(io::Error::other(error)))?;
+    ) -> Result<(Accepted, Audience), Rejection> {
+        let hello =
+            LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(socket)).await.map_err(Rejection::new)?;
+        let asks_to_enroll = hello.client_hello().alpn().is_some_and(|offers| offers.eq([enrollment::PROTOCOL]));
+        let (config, audience) = match self.enrollment.as_ref().filter(|_| asks_to_enroll) {
+            Some((_, config)) => (config.get(|reader| self.load(reader, Audience::Enrollment)), Audience::Enrollment),
+            None => (self.current(), Audience::Regular),
+        };
+        let mut config = config.map_err(|error| Rejection::new(io::Error::other(error)))?;
         if let Some(preferred) = preferred {
             Arc::make_mut(&mut config).alpn_protocols.insert(0, preferred.to_vec());
         }
-        let mut stream = TlsAcceptor::from(config).accept(ReadAhead::new(socket)).await.map_err(Rejection::new)?;
+
+        let mut stream = hello.into_stream(config).await.map_err(Rejection::new)?;
         let (socket, session) = stream.get_mut();
         if let Some(revocations) = &self.revocations {
             revocations.enforce_on(socket, session);
@@ -195,7 +228,7 @@ impl IncomingTls {
             let reason = format!("{reason}: add the address that it connects from to the client's certificate{flag}");
             return Err(Rejection { error: io::Error::other(reason), certificate: certificate.map(Box::new) });
         }
-        Ok(Accepted { stream: Stream::Secured(Box::new(stream.into())), protocol, certificate })
+        Ok((Accepted { stream: Stream::Secured(Box::new(stream.into())), protocol, certificate }, audience))
     }
 
     fn log_rejection(&self, address: SocketAddr, rejection: &Rejection) {

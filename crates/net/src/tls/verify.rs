@@ -53,6 +53,8 @@ pub struct ClientVerifier {
     allowed: AllowedNames,
     revocations: Option<Arc<Revocations>>,
     refused: Arc<LastRefused>,
+    /// Whether a client without a certificate is rejected.
+    pub is_mandatory: bool,
 }
 
 /// Describes the certificate that a port has refused last. rustls's errors do not.
@@ -65,7 +67,7 @@ impl ClientVerifier {
         revocations: Option<Arc<Revocations>>,
         refused: Arc<LastRefused>,
     ) -> Self {
-        Self { subjects: trusted.subjects(), trusted, allowed, revocations, refused }
+        Self { subjects: trusted.subjects(), trusted, allowed, revocations, refused, is_mandatory: true }
     }
 
     fn verify(&self, leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>], now: UnixTime) -> Result<(), TlsError> {
@@ -83,6 +85,10 @@ impl fmt::Debug for ClientVerifier {
 }
 
 impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }

@@ -139,7 +139,7 @@ fn advice(reserve: &Reserve, rule: &Rule) -> &'static str {
         (Kind::Certificate, _) if reserve.name.ends_with("trusted-ca-file") => {
             "Append the new authority to this file on all members and clients, then reissue the certificates. Remove \
              the old authority last: without it, all that it signed is refused at once. With --certs-dir, `kvorumutl \
-             certs authority` does these steps."
+             certs authority` does these steps, and after `kvorum init`, `kvorumctl authority change`."
         }
         (Kind::AutomaticCertificate, _) => {
             "Move cert.pem and key.pem out of that folder, and restart the member: it generates new ones."

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_authority::issuing::{Authority, authority_certificate, authority_name};
 use kvorum_net::certs_dir::{CertsDir, Holder, files_text};
-use rcgen::KeyPair;
+use rcgen::{BasicConstraints, KeyPair};
 
 use super::folder::{self, LockedFolder, Stored, read_certificates, read_key};
 use super::revocation::{Revoked, unrevoked_holders};
@@ -80,7 +80,7 @@ pub fn current_or_first(folder: &LockedFolder) -> Result<Authority, Failure> {
             let remedy = "Restore ca.crt and ca.key, or use an empty folder for a new authority.";
             return Err(refusal(folder.files.path(), "has certificates, but not their authority", remedy));
         }
-        folder.write_certificates(&file, authority_certificate(&folder.key_or_new(&key_file(folder))?)?)?;
+        folder.write_certificates(&file, certificate_for(&folder.key_or_new(&key_file(folder))?)?)?;
     }
     current(folder)
 }
@@ -100,7 +100,7 @@ fn add(parsed: &Parsed) -> Result<(), Failure> {
         folder::report("kept", &file)?;
     } else {
         let old: String = trusted.iter().map(|authority| &*authority.pem).collect();
-        folder.write_certificates(&file, authority_certificate(&key)? + &old)?;
+        folder.write_certificates(&file, certificate_for(&key)? + &old)?;
     }
     eprintln!("Next: copy ca.crt to all members and clients, then run `kvorumutl certs authority switch`.");
     Ok(())
@@ -150,6 +150,11 @@ fn drop_old(parsed: &Parsed) -> Result<(), Failure> {
     }
     eprintln!("Last: copy ca.crt to all members and clients.");
     Ok(())
+}
+
+/// The authorities of this tool sign no other authority.
+fn certificate_for(key: &KeyPair) -> Result<String, Failure> {
+    Ok(authority_certificate(key, BasicConstraints::Constrained(0))?)
 }
 
 fn open(parsed: &Parsed) -> Result<LockedFolder, Failure> {

@@ -7,9 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::Path;
 use std::time::SystemTime;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use kvorum_authority::issuing::end_of;
+use kvorum_authority::issuing::{certificate_pem, end_of, new_key};
 use kvorum_base::golang;
 use kvorum_net::certificate::{CertificateFields, serials_that_revoke};
 use kvorum_net::certs_dir::{CertsDir, Holder};
@@ -28,8 +26,6 @@ const FOLDER_MODE: u32 = 0o777 & !WRITABLE_BY_OTHERS;
 
 /// A file has this name until it is complete. The next command removes what an interruption has left.
 const UNFINISHED: &str = ".unfinished";
-
-const PEM_LINE_BYTES: usize = 48;
 
 /// A certificate in a file.
 pub struct Stored {
@@ -133,10 +129,6 @@ impl LockedFolder {
     }
 }
 
-pub fn new_key() -> Result<KeyPair, Failure> {
-    KeyPair::generate().map_err(|error| to_failure(&error))
-}
-
 pub fn holders(files: &CertsDir) -> Result<Vec<Holder>, Failure> {
     files.holders().map_err(|error| file_failure(files.path(), &error))
 }
@@ -151,8 +143,7 @@ pub fn certificate_of(files: &CertsDir, holder: &Holder) -> Result<Stored, Failu
 pub fn read_certificates(path: &Path) -> Result<Option<Vec<Stored>>, Failure> {
     let Some(content) = read(path)? else { return Ok(None) };
     let stored = |der: Vec<u8>| {
-        let lines: String = der.chunks(PEM_LINE_BYTES).map(|line| STANDARD.encode(line) + "\n").collect();
-        let pem = format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n");
+        let pem = certificate_pem(&der);
         Ok(Stored { fields: CertificateFields::parse(&der)?, pem, revoking_serials: serials_that_revoke(&der)? })
     };
     let certificates = identity::chain(&content).and_then(|chain| chain.into_iter().map(stored).collect());

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use kvorum_authority::NAME_BYTES_MAX;
 use kvorum_authority::issuing::Subject;
 use kvorum_base::flags::list_items;
 use kvorum_base::golang::quote;
@@ -17,9 +18,6 @@ pub const MEMBERS: Flag =
 pub const USERS: Flag = Flag::list("users", "users, separated by commas; such a certificate logs in as its user");
 pub const CLIENTS: Flag =
     Flag::list("clients", "like --users, but the certificates log nobody in: for browsers and the JSON gateway");
-
-/// RFC 5280's limit for a common name.
-const NAME_BYTES_MAX: usize = 64;
 
 /// What the flags of `certs create` ask for.
 pub fn subjects(parsed: &Parsed) -> Result<BTreeMap<Holder, Subject>, Failure> {
