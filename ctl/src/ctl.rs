@@ -8,12 +8,14 @@ mod advertised;
 mod alarm;
 mod archive;
 mod auth;
+mod authority;
 mod certs_dir;
 mod check;
 mod child;
 mod compaction;
 mod completion;
 mod console;
+mod credentials;
 mod defrag;
 mod del;
 mod descendants;
@@ -41,11 +43,13 @@ mod page;
 mod password_file;
 mod probe;
 mod put;
+mod records;
 mod role;
 mod session;
 mod snapshot;
 mod support_bundle;
 mod terminal;
+mod token;
 mod top;
 mod txn;
 mod user;
@@ -102,6 +106,9 @@ pub static PROGRAM: Program = Program {
             support_bundle::COMMAND,
             ls::COMMAND,
             history::COMMAND,
+            token::COMMAND,
+            credentials::COMMAND,
+            authority::COMMAND,
         ]),
         ..Command::EMPTY
     },
@@ -110,6 +117,7 @@ pub static PROGRAM: Program = Program {
         ("When something is slow or wrong:", &["why", "top", "console", "support-bundle"]),
         ("Keys:", &["put", "get", "ls", "watch", "history", "del", "txn", "lease"]),
         ("Cluster:", &["member", "endpoint", "move-leader", "alarm", "compaction", "defrag", "downgrade"]),
+        ("Clusters of `kvorum init`:", &["token", "credentials", "authority"]),
         ("Backups and copies:", &["snapshot", "archive", "make-mirror"]),
         ("Users and permissions:", &["auth", "user", "role"]),
         ("Locks and elections:", &["lock", "elect"]),
@@ -125,6 +133,9 @@ pub static PROGRAM: Program = Program {
         "support-bundle",
         "ls",
         "history",
+        "token",
+        "credentials",
+        "authority",
         "replace",
         "retire",
         "start",

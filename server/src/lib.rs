@@ -5,6 +5,7 @@
 //! version. The server itself is in:
 //!
 //! - `start`: recovery from the data directory, ports, shutdown.
+//! - `enrollment`: what a member of `kvorum init` or `kvorum join` does besides.
 //! - the crate `kvorum-member`: the member behind its locks, its background threads, and its connection to the other
 //!   members.
 //! - the crate `kvorum-admission`: the memory budget.
@@ -38,6 +39,7 @@
 //! | `index` | build the index of a large store at a start and after a transfer; one for each further core, at most 7 | – |
 //! | `values` | loads the current values into memory after a start and after a transfer | LMDB reads |
 //! | `housekeeping` | publishes the member; its part in a repair; compares its keys with the others'; as the leader, cluster version and corruption checks | – |
+//! | `enrollment` | with a keyring in `--certs-dir`: renews certificates, admits machines that join, changes the authority | the disk, other members |
 //! | `compaction`, `auto-compaction`, `database-shrink`, `database-copy`, `snapshot-sender`, `snapshot-spool`, `snapshot-receiver`, `log-reader`, `passwords`, `signatures`, `nested-txn`, `profiler`, `symbols`, `log-files`, `name-lookup`, `retired-database`, `reception`, `removed`, `signals`, `systemd`, `greeting` | one job each; most exist only while it runs | the disk, or pauses |
 
 #![deny(missing_docs)]
@@ -48,6 +50,8 @@ mod archive_settings;
 pub mod config;
 mod descriptor_shares;
 pub mod embed;
+#[doc(hidden)]
+pub mod enrollment;
 #[doc(hidden)]
 pub mod fuzz_entry;
 mod limits;

@@ -55,7 +55,10 @@ const CERT: Flag = Flag::text("cert", "client certificate file (PEM)");
 const KEY: Flag = Flag::text("key", "private key file for --cert (PEM)");
 const CACERT: Flag =
     Flag::text("cacert", "file of the authorities that sign server certificates (PEM); without it, the system's");
-const CERTS_DIR: Flag = Flag::text("certs-dir", "folder from `kvorumutl certs`, instead of --cacert, --cert and --key");
+const CERTS_DIR: Flag = Flag::text(
+    "certs-dir",
+    "folder from `credentials add` or `kvorumutl certs`, instead of --cacert, --cert and --key",
+);
 const CERTS_USER: Flag =
     Flag::text("certs-user", "whose certificate in --certs-dir to show; without it, root's or the only one");
 const AUTH_JWT_TOKEN: Flag = Flag::text("auth-jwt-token", "token to send instead of logging in with --user");
@@ -158,7 +161,8 @@ impl Settings {
     /// # Errors
     /// When a flag is invalid or conflicts with a variable, and the errors of [`Self::from_flags`].
     pub fn read(parsed: &Parsed) -> Result<Self, Failure> {
-        let (parsed, warnings) = with_environment(parsed, &environment())?;
+        let (mut parsed, warnings) = with_environment(parsed, &environment())?;
+        add_saved_credentials(&mut parsed);
         warnings.iter().for_each(|warning| eprintln!("{warning}"));
         if parsed.is_set(&DEBUG) {
             for flag in FLAGS {
@@ -339,6 +343,11 @@ impl Settings {
         all.filter(|(flag, _)| command_line.is_given(flag)).map(|(flag, value)| (variable_name(flag), value)).collect()
     }
 
+    /// The folder of `--certs-dir`, or the default one if that is in use.
+    pub fn certs_dir(&self) -> Option<CertsDir> {
+        self.parsed.is_given(&CERTS_DIR).then(|| CertsDir::new(self.parsed.value(&CERTS_DIR)))
+    }
+
     /// Whether the client logs in with a password.
     pub fn logs_in(&self) -> bool {
         matches!(self.credentials, Credentials::Password { .. })
@@ -389,9 +398,28 @@ impl TlsFiles {
 
 /// The file of the client certificate, unless the command logs in with a password or a token.
 pub fn login_certificate(parsed: &Parsed) -> Option<String> {
-    let (parsed, _) = with_environment(parsed, &environment()).ok()?;
+    let (mut parsed, _) = with_environment(parsed, &environment()).ok()?;
+    add_saved_credentials(&mut parsed);
     let [certificate, ..] = tls_paths(&parsed, &[]).ok()?;
     [&USER, &AUTH_JWT_TOKEN].iter().all(|flag| parsed.value(flag).is_empty()).then_some(certificate)
+}
+
+/// Takes `--certs-dir` from the link that `kvorum init` or `kvorum join` has left, unless a flag names other
+/// credentials or another cluster. Takes `--endpoints` from that folder, or from the one that is given.
+fn add_saved_credentials(parsed: &mut Parsed) {
+    let set = |parsed: &mut Parsed, flag, value: &str| parsed.set(flag, value).expect("the flag takes any text");
+    let endpoints = parsed.is_given(&ENDPOINTS).then(|| parsed.value(&ENDPOINTS).into_addresses());
+    let has_own = [&CERTS_DIR, &CACERT, &CERT, &KEY, &DISCOVERY_SRV].iter().any(|flag| parsed.is_given(flag));
+    if !has_own && let Some(folder) = certs_dir::default_for(endpoints.as_deref()) {
+        set(parsed, &CERTS_DIR, &folder.path().to_string_lossy());
+    }
+
+    if endpoints.is_none()
+        && parsed.is_given(&CERTS_DIR)
+        && let Some(saved) = certs_dir::endpoints_in(&CertsDir::new(parsed.value(&CERTS_DIR)))
+    {
+        set(parsed, &ENDPOINTS, &saved.join(","));
+    }
 }
 
 fn environment() -> Vec<(String, String)> {

@@ -7,7 +7,7 @@ mod restart;
 mod retire;
 mod server_flags;
 mod start;
-mod waiting;
+pub(super) mod waiting;
 
 use kvorum_client::response::{
     Member, MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse,

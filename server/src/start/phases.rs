@@ -33,6 +33,7 @@ use kvorum_telemetry::outlook::certificates::SecurePorts;
 
 use crate::archive_settings;
 use crate::descriptor_shares::{self, ConnectionShares};
+use crate::enrollment::{self, Enrollment};
 use crate::start::client_port::{PendingClientPort, worker_options};
 use crate::start::inquiry::Network;
 use crate::start::ports::{PortUrls, Ports};
@@ -56,6 +57,7 @@ pub struct Checked<'a> {
 /// All ports are bound. Until the connection threads run, the startup listener answers `kvorumctl why` and probes.
 /// Client connections are queued. They are closed instead while the member waits for its peers or repairs itself.
 pub struct Listening<'a> {
+    enrollment: Option<Enrollment>,
     startup_listener: StartupListener,
     peer_ports: Vec<(Option<Arc<IncomingTls>>, Listener)>,
     opened_at: tokio::time::Instant,
@@ -113,14 +115,25 @@ pub fn check(config: &Config) -> Result<Checked<'_>, StartError> {
 }
 
 impl<'a> Checked<'a> {
-    /// Binds the client, peer and metrics ports.
+    /// Binds the client, peer and metrics ports. A member that issues its own certificates first renews them.
     pub fn listen(self, progress: &'a StartProgress) -> Result<Listening<'a>, StartError> {
-        let Ports { urls, clients, metrics, peers, dialer, secure } = Ports::open(&self.config)?;
+        let enrollment = Enrollment::begin(&self.config).map_err(StartError::of)?;
+        let Ports { urls, clients, metrics, peers, dialer, secure } = Ports::open(&self.config, enrollment.as_ref())?;
         let opened_at = tokio::time::Instant::now();
         let startup_listener =
             StartupListener::open(metrics.into_iter().chain(clients).collect(), progress, self.shares.clients)
                 .map_err(|error| StartError::new("cannot listen on the client ports", error))?;
-        Ok(Listening { startup_listener, peer_ports: peers, opened_at, urls, secure, dialer, progress, checked: self })
+        Ok(Listening {
+            enrollment,
+            startup_listener,
+            peer_ports: peers,
+            opened_at,
+            urls,
+            secure,
+            dialer,
+            progress,
+            checked: self,
+        })
     }
 }
 
@@ -236,7 +249,7 @@ impl Connected<'_> {
     /// Starts the member's threads. They open the client ports when the member may serve.
     pub fn run(self) -> Result<Running, StartError> {
         // Local variables are dropped in reverse order, so the earliest phase comes first.
-        let Listening { startup_listener, urls, dialer, progress, checked, .. } = self.recovered.listening;
+        let Listening { enrollment, startup_listener, urls, dialer, progress, checked, .. } = self.recovered.listening;
         let Recovered { opened, core, permit, is_first_run, repair_files, .. } = self.recovered;
         let Self { bridge, workers, is_alone, mut running, .. } = self;
         let config = &*checked.config;
@@ -274,6 +287,14 @@ impl Connected<'_> {
         }
         let client_port = PendingClientPort { core: Arc::clone(&core), urls: urls.clone(), files };
 
+        let mut serve: Box<dyn FnOnce() + Send> = Box::new(|| client_port.start_serving());
+        if let Some(enrollment) = enrollment {
+            let member = enrollment::Member { core: Arc::clone(&core), dialer: dialer.clone() };
+            let handover = running.keep_enrollment(enrollment);
+            // The thread takes the member unless that is stopping.
+            serve = Box::new(move || drop(handover.send((member, serve))));
+        }
+
         let housekeeping = Housekeeping {
             core: Arc::clone(&core),
             dialer,
@@ -291,13 +312,13 @@ impl Connected<'_> {
         // housekeeping thread opens the client ports, after the member has caught up with the cluster, the member list
         // has its name and URLs, and no other member contradicts its data. With `--require-auth`, that thread first
         // enables authentication.
-        let pending_port = if is_alone && !config.auth.is_required && housekeeping.misplaced_data.may_serve_at_once() {
-            client_port.start_serving();
+        let serve_later = if is_alone && !config.auth.is_required && housekeeping.misplaced_data.may_serve_at_once() {
+            serve();
             None
         } else {
-            Some(client_port)
+            Some(serve)
         };
-        running.start_housekeeping(housekeeping, pending_port)?;
+        running.start_housekeeping(housekeeping, serve_later)?;
         Ok(running)
     }
 }

@@ -15,6 +15,7 @@ use kvorum_peer::Dialer;
 use kvorum_telemetry::outlook::certificates::SecurePorts;
 use tracing::info;
 
+use crate::enrollment::Enrollment;
 use crate::start::StartError;
 
 /// The TLS checks of the peer port: a member's certificate must be valid for the address it connects from, and members
@@ -45,7 +46,7 @@ pub struct Ports {
 
 impl Ports {
     /// Binds every URL and reads the TLS files. Generates certificates if configured.
-    pub fn open(config: &Config) -> Result<Self, StartError> {
+    pub fn open(config: &Config, enrollment: Option<&Enrollment>) -> Result<Self, StartError> {
         let client_listeners = listen(&config.listen.listen_client_urls, config)?;
         let peer_listeners = listen(&config.listen.listen_peer_urls, config)?;
         let http_listeners = listen(&config.listen.listen_client_http_urls, config)?;
@@ -53,9 +54,13 @@ impl Ports {
 
         let client_options = client_options(config)?;
         let peer_options = peer_options(config)?;
-        let client_tls = incoming_tls(&client_options, CLIENT_CHECKS, &[&client_listeners, &http_listeners])?;
-        let metrics_tls = incoming_tls(&client_options, METRICS_CHECKS, &[&metrics_listeners])?;
-        let peer_tls = incoming_tls(&peer_options, PEER_CHECKS, &[&peer_listeners])?;
+        let client_tls =
+            incoming_tls(&client_options, CLIENT_CHECKS, &[&client_listeners, &http_listeners])?.map(Arc::new);
+        let metrics_tls = incoming_tls(&client_options, METRICS_CHECKS, &[&metrics_listeners])?.map(Arc::new);
+        let peer_tls = incoming_tls(&peer_options, PEER_CHECKS, &[&peer_listeners])?.map(|tls| match enrollment {
+            Some(enrollment) => Arc::new(tls.with_enrollment(enrollment.connections.clone())),
+            None => Arc::new(tls),
+        });
 
         let urls = |listeners: &[BoundPort]| listeners.iter().flat_map(|listener| listener.urls.clone()).collect();
         let urls = PortUrls {
@@ -98,9 +103,9 @@ fn incoming_tls(
     options: &TlsOptions,
     checks: Checks,
     listeners: &[&[BoundPort]],
-) -> Result<Option<Arc<IncomingTls>>, StartError> {
+) -> Result<Option<IncomingTls>, StartError> {
     let is_used = listeners.iter().any(|listeners| listeners.iter().any(|listener| listener.secure));
-    is_used.then(|| IncomingTls::new(options.clone(), checks).map(Arc::new)).transpose().map_err(StartError::of)
+    is_used.then(|| IncomingTls::new(options.clone(), checks)).transpose().map_err(StartError::of)
 }
 
 fn client_options(config: &Config) -> Result<TlsOptions, StartError> {

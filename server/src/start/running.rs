@@ -22,9 +22,10 @@ use kvorum_member::recovery::watch_own_files;
 use kvorum_member::replication::PeerBridge;
 use kvorum_member::space;
 use kvorum_member::storage::{BackendThread, HistoryKeeper};
+use tokio::sync::mpsc::UnboundedSender;
 use tracing::info;
 
-use crate::start::client_port::PendingClientPort;
+use crate::enrollment::{Enrollment, Handover};
 use crate::start::ports::PortUrls;
 use crate::start::{StartError, blocking, clamp};
 
@@ -39,6 +40,7 @@ pub struct Running {
     log: Option<JoinHandle<()>>,
     threads: Vec<JoinHandle<()>>,
     archive: Option<ArchiveThread>,
+    enrollment: Option<Enrollment>,
     /// The backend thread. A stop joins it last, because it commits to the database what the other threads have
     /// applied.
     backend: Option<JoinHandle<()>>,
@@ -61,6 +63,7 @@ impl Running {
             log: None,
             threads: Vec::new(),
             archive: None,
+            enrollment: None,
             backend: None,
             last_commit: Arc::default(),
             outlook: None,
@@ -161,14 +164,18 @@ impl Running {
         Ok(())
     }
 
-    /// Starts the housekeeping thread, which opens `client_port` once the member has caught up and may serve.
-    /// `client_port` is `None` if the member serves already.
+    /// Lets the thread `enrollment` run until the member stops. Returns the channel that hands the member to it.
+    pub(super) fn keep_enrollment(&mut self, enrollment: Enrollment) -> UnboundedSender<Handover> {
+        self.enrollment.insert(enrollment).handover.clone()
+    }
+
+    /// Starts the housekeeping thread, which calls `serve` once the member has caught up and may serve clients.
+    /// `serve` is `None` if the member serves already.
     pub(super) fn start_housekeeping(
         &mut self,
         housekeeping: Housekeeping,
-        client_port: Option<PendingClientPort>,
+        serve: Option<Box<dyn FnOnce() + Send>>,
     ) -> Result<(), StartError> {
-        let serve = client_port.map(|port| -> Box<dyn FnOnce() + Send> { Box::new(|| port.start_serving()) });
         let resources = Arc::clone(&self.resources);
         self.start_thread("housekeeping", move |_| housekeeping.run(serve, &resources.defragmentation))
     }
@@ -259,6 +266,9 @@ impl Running {
         for thread in self.threads.drain(..) {
             drop(thread.join());
         }
+
+        let is_removed = self.core.lifecycle.is_removed_for_good.load(Ordering::Acquire);
+        self.enrollment.take().filter(|_| is_removed).into_iter().for_each(Enrollment::leave_cluster);
 
         if let Some(traces) = &self.resources.traces {
             traces.close();

@@ -12,7 +12,7 @@ const ALONE: [&str; 5] = [
     "kvorum-interop/load availability::",
 ];
 
-const UNDER_LOAD: [&str; 1] = ["kvorum-interop/load "];
+const UNDER_LOAD: [&str; 2] = ["kvorum-interop/load ", "kvorum-interop/enrollment endurance::"];
 
 /// How many ordinary tests may run beside a cluster under load, on any number of cores.
 const BESIDE_LOAD_MAX: usize = 2;

@@ -6,9 +6,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use kvorum_authority::folder::Folder;
 use kvorum_base::calendar::utc_text;
 use kvorum_base::urls::Url;
 use kvorum_net::certificate::CertificateFields;
+use kvorum_net::certs_dir::CertsDir;
 use kvorum_net::identity;
 use kvorum_net::tls::{Checks, IncomingTls, OutgoingTls, TlsOptions, is_unknown_authority, self_signed};
 use tokio::io::AsyncReadExt;
@@ -24,6 +26,12 @@ const CHECKS: Checks = Checks { endpoint: "peer", addresses: false, protocols: &
 /// Checks the TLS files for clients and for peers. `members` is the size of the cluster in the member's data, if known.
 pub(super) fn check(config: &Config, members: Option<usize>, findings: &mut Findings<'_>) {
     let listen = &config.listen;
+    match listen.certs_dir.as_ref().map(|path| Folder(CertsDir::new(path)).keyring()) {
+        Some(Ok(Some(_))) => return findings.confirm("the member issues and renews its own certificates"),
+        Some(Err(error)) => return findings.refuse(error.to_string()),
+        Some(Ok(None)) | None => {}
+    }
+
     let client_urls = [&listen.listen_client_urls, &listen.listen_client_http_urls, &listen.listen_metrics_urls];
     if client_urls.into_iter().flatten().any(is_secure) {
         let options = effective(config, &listen.client_tls, listen.client_auto_tls, "client");
