@@ -61,7 +61,7 @@ const LARGE_SINGLES: Rounds = Rounds { count: 20, requests_each: 1 };
 /// The number of keys. The backend commits after as many writes, and so once in [`BATCHES`].
 const KEYS: u64 = BATCHES.count * BATCHES.requests_each;
 
-/// They keep the machine's size out of a member's decisions, and its speed until the clocks are stopped.
+/// These flags keep the machine's size out of a member's decisions, and its speed until the clocks are stopped.
 const MEMBER_FLAGS: [&str; 6] = [
     "--connection-threads=1",
     "--memory-limit-bytes=2147483648",

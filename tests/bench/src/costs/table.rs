@@ -5,7 +5,8 @@ use std::fmt;
 /// How far a count may differ from the table. A gain counts too, because a stale table would hide a later loss.
 const TOLERANCE_PERCENT: f64 = 2.0;
 
-/// A smaller difference never counts. A thousand gets in batches make only 50 system calls, so one more would be 2 %.
+/// A count for each request that differs from the table by less than this is no change, whatever its percentage.
+/// A thousand gets in batches make only 50 system calls, so one more would be 2 %.
 const DIFFERENCE_MIN: f64 = 0.005;
 
 const COLUMNS: [&str; 3] = ["instructions", "allocations", "system-calls"];
