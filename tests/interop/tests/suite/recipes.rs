@@ -9,11 +9,12 @@ use kvorum_testkit::tools;
 /// The directory that `.ci/install` has filled with a Debian system.
 const DEBIAN: &str = "KVORUM_TEST_DEBIAN";
 
-const PROCEDURES: [&str; 6] = [
+const PROCEDURES: [&str; 7] = [
     "the_package_is_installed_on_a_data_disk_and_purged",
     "the_tar_file_gives_a_service",
     "debians_etcd_is_taken_over",
     "a_cluster_migrates_in_place_and_back",
+    "the_page_for_production_works_as_written",
     "a_cluster_is_restored_and_keeps_its_archive",
     "prometheus_scrapes_the_cluster_for_both_sets_of_rules",
 ];

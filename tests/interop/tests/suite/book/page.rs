@@ -23,6 +23,7 @@
 //! | `setup COMMAND` | no block follows: runs a command that readers do not see, for example to cause a problem |
 //! | `also with three members` | no block follows: the page is typed a second time, on a cluster with three endpoints |
 //! | `after the setup of production.md` | no block follows: the page begins with the machines of that page running |
+//! | `the setup ends here` | in production.md: the pages that continue it begin with the state at this line |
 //! | `Ctrl-C` or `Ctrl-C WORD` | no block follows: stops the last server, or the last one with this word in its command |
 
 /// Blocks in these languages explain something, and there is nothing to execute.

@@ -324,6 +324,7 @@ export KVORUMCTL_ENDPOINTS=${{KVORUMCTL_ENDPOINTS-${{ETCDCTL_ENDPOINTS-127.0.0.1
 exec {program} "$@"
 "#
         ),
+        "ssh" => format!("#!/usr/bin/env bash\nCLIENT_PORT={client} exec {program} \"$@\"\n"),
         // `go run -C MODULE PACKAGE ARGUMENTS`, `cargo run -q -p PACKAGE --example NAME ARGUMENTS`
         "go" => format!("#!/usr/bin/env bash\nexec {program} \"${{@:5}}\"\n"),
         "cargo" => format!("#!/usr/bin/env bash\nexec {program} \"${{@:7}}\"\n"),

@@ -4,28 +4,33 @@
 set -eu
 
 unit=$(dirname "$0")/../../../../../packaging/kvorum.service
-machine=$HOME/.machines/$1
+name=$1
+machine=$HOME/.machines/$name
 shift
+unset KVORUMCTL_CERTS_DIR KVORUMCTL_ENDPOINTS XDG_CONFIG_HOME
+export HOME=$machine
 mkdir -p "$machine/etc/default" "$machine/etc/systemd/system" "$machine/var/lib/kvorum"
 cd "$machine"
+touch etc/default/kvorum
 
 with_own_paths() {
     sed -E "s,(/etc|/var/lib)/,$machine&,g"
 }
 
-run_service() {
+run_service() { # [ARGUMENT...]
     set -a
     eval "$({ sed -n 's/^Environment=//p' "$unit" && cat etc/default/kvorum; } | with_own_paths)"
-    kvorum-service &
+    unset ETCD_NAME
+    kvorum-service "$@" &
     echo $! >pid
-    wait
+    wait || true
     rm pid
     rmdir running
 }
 
-start_service() {
+start_service() { # [ARGUMENT...]
     mkdir running 2>/dev/null || return 0
-    run_service </dev/null >>log 2>&1 &
+    run_service "$@" </dev/null >>log 2>&1 &
     while [[ -d running && ! -s pid ]]; do sleep 0.05; done
 }
 
@@ -42,6 +47,18 @@ systemctl() {
     "restart kvorum") stop_service && start_service ;;
     *) echo "ssh.sh does not imitate: systemctl $*" >&2 && return 1 ;;
     esac
+}
+
+# `kvorum init` and `kvorum join` find no real service, so they run as the service's process. The machine mN has the
+# address 127.0.0.N.
+kvorum() {
+    stop_service
+    : >log
+    start_service "$@" --name "$name" --address "127.0.0.${name#m}:$CLIENT_PORT"
+    until grep -q 'ready to serve client requests' log; do
+        [[ -d running ]] || { cat log && return 1; }
+        sleep 0.05
+    done
 }
 
 # Installing the package restarts the service. The programs stay the same.
