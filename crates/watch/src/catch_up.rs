@@ -348,7 +348,12 @@ impl CatchUp {
                 return index;
             }
             let number = u32::try_from(index).expect("a window is small");
-            if !registry.matches_within(batch, number, state.config.limits.revision_deliveries, &mut self.deliveries) {
+            if !registry.matches_within(
+                batch,
+                number,
+                self.inner.outbox.revision_deliveries_max(),
+                &mut self.deliveries,
+            ) {
                 return index;
             }
         }

@@ -78,8 +78,7 @@ impl WatchHub {
             catch_up: Rc::clone(&catch_up),
             wakeups: Wakeups::new(move || own_queue.wake.notify_one()),
         });
-        let state =
-            HubState::new(config, header, permits, Arc::clone(&shared), Arc::clone(&queue), Rc::clone(&catch_up));
+        let state = HubState::new(config, header, permits, Arc::clone(&shared), Arc::clone(&queue), Rc::clone(&outbox));
         let state = RefCell::new(state);
         let is_broken = Cell::new(false);
         let inner = Rc::new(Inner { state, catch_up, outbox, queue, slices: Rc::default(), is_broken });

@@ -147,11 +147,13 @@ pub struct WatchLimits {
     /// delivered in several steps.
     pub deliveries_per_turn: usize,
     /// The most events of one revision that are delivered in one step, counted once for each watcher that receives
-    /// them. A revision with more is read from history, and delivered in several steps.
+    /// them. A revision with more is read from history, and delivered in several steps. The limit is lower while
+    /// memory is short.
     pub revision_deliveries: usize,
     /// Bytes appended to outboxes before the thread does other work.
     pub bytes_per_turn: usize,
     /// How many watchers that have caught up are moved to the synced watchers before the thread does other work.
+    /// At least as many watchers share one pass over a large revision.
     pub moves_per_turn: usize,
 }
 

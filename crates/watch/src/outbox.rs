@@ -37,6 +37,12 @@ const TAKEN_BYTES_MAX: usize = 64 * 1024;
 /// The outboxes of a thread keep their buffers for the next responses only if those fit into equal parts of this size.
 const KEPT_BYTES_PER_THREAD: usize = 1024 * 1024;
 
+/// The memory of a streamed response that waits in an outbox. While it is measured and queued, it takes twice as much.
+const STREAMED_RESPONSE_BYTES: usize = 512;
+
+/// The memory for one event that is matched to one watcher: 12 bytes, in a list that is copied whenever it doubles.
+const DELIVERY_BYTES: usize = 36;
+
 /// Bytes that are ready to be sent. An empty chunk stands for the rest of a streamed response.
 #[derive(Default)]
 struct Chunk {
@@ -60,6 +66,17 @@ impl OutboxShared {
     /// Whether the thread's unread events are at their limit.
     pub(super) fn is_scarce(&self) -> bool {
         self.thread_bytes.get() >= self.thread_bytes_max.get()
+    }
+
+    /// [`WatchLimits::revision_deliveries`], or fewer if they would take more memory than the unread events may.
+    pub(super) fn revision_deliveries_max(&self) -> usize {
+        let fitting = self.thread_bytes_max.get() / DELIVERY_BYTES;
+        fitting.max(self.limits.deliveries_per_turn).min(self.limits.revision_deliveries)
+    }
+
+    /// How many streamed responses are measured at a time.
+    pub(super) fn measured_responses_max(&self) -> usize {
+        (self.thread_bytes_max.get() / (2 * STREAMED_RESPONSE_BYTES)).max(self.limits.moves_per_turn)
     }
 
     /// The largest buffer that an idle outbox keeps.
@@ -272,6 +289,7 @@ impl OutboxState {
             if left.bytes == 0 {
                 self.streamed.pop_front();
                 self.chunks.pop_front();
+                self.shared.thread_bytes.update(|total| total - STREAMED_RESPONSE_BYTES);
             }
             self.shared.thread_bytes.update(|total| total + bytes);
             pieces.chunks.into_iter().rev().for_each(|chunk| self.chunks.push_front(chunk));
@@ -286,6 +304,7 @@ impl OutboxState {
         for (left, _) in self.streamed.drain(..) {
             self.bytes -= left.bytes;
             self.messages -= left.messages;
+            self.shared.thread_bytes.update(|total| total - STREAMED_RESPONSE_BYTES);
             self.shared.counters.add_pending_events(-(left.events as i64));
         }
 
@@ -354,7 +373,8 @@ impl OutboxHandle {
     /// encoded yet.
     pub(super) fn memory_bytes(&self) -> usize {
         let state = self.state.borrow();
-        state.gathered_bytes + state.bytes - state.streamed.iter().map(|(left, _)| left.bytes).sum::<usize>()
+        let unencoded_bytes: usize = state.streamed.iter().map(|(left, _)| left.bytes).sum();
+        state.gathered_bytes + state.bytes - unencoded_bytes + state.streamed.len() * STREAMED_RESPONSE_BYTES
     }
 
     /// Records that the gathered events of one watcher have changed from `before` to `now` bytes.
@@ -422,6 +442,7 @@ impl OutboxHandle {
         state.streamed.push_back((size, frames));
         state.bytes += size.bytes;
         state.messages += size.messages;
+        state.shared.thread_bytes.update(|total| total + STREAMED_RESPONSE_BYTES);
         state.shared.counters.add_pending_events(size.events as i64);
         state.wake_receiver();
     }

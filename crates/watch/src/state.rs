@@ -21,9 +21,8 @@ use kvorum_store::{EventBatch, Previous};
 use slab::Slab;
 
 use self::gathered::GatheredEvents;
-use super::catch_up::CatchUpSignal;
 use super::encode::{EventRef, ResponseShape, SmallBuffer, append_control, append_events, header, header_field};
-use super::outbox::OutboxHandle;
+use super::outbox::{OutboxHandle, OutboxShared};
 use super::pin::PinnedHistory;
 use super::publisher::{Published, PublisherShared, ThreadQueue};
 use super::{HeaderSource, WATCHER_BYTES, WatchConfig, WatchPermits, WatcherMemory};
@@ -124,7 +123,7 @@ pub(super) struct HubState {
     permits_seen: u64,
     shared: Arc<PublisherShared>,
     pub(super) queue: Arc<ThreadQueue>,
-    catch_up: Rc<CatchUpSignal>,
+    outboxes: Rc<OutboxShared>,
     pub(super) watchers: Slab<Watcher>,
     pub(super) streams: Slab<StreamState>,
     pub(super) groups: Slab<Group>,
@@ -152,7 +151,7 @@ impl HubState {
         permits: Rc<dyn WatchPermits>,
         shared: Arc<PublisherShared>,
         queue: Arc<ThreadQueue>,
-        catch_up: Rc<CatchUpSignal>,
+        outboxes: Rc<OutboxShared>,
     ) -> Self {
         let mut groups = Slab::new();
         let synced = groups.insert(Group::default());
@@ -164,7 +163,7 @@ impl HubState {
             permits,
             shared,
             queue,
-            catch_up,
+            outboxes,
             watchers: Slab::new(),
             streams: Slab::new(),
             groups,
@@ -279,7 +278,7 @@ impl HubState {
 
         let mut deliveries = std::mem::take(&mut self.deliveries);
         deliveries.clear();
-        let count_max = self.config.limits.revision_deliveries;
+        let count_max = self.outboxes.revision_deliveries_max();
         if !self.groups[self.synced].registry.matches_within(batch, 0, count_max, &mut deliveries) {
             self.delivered = batch.revision - 1;
             self.unsync_all(batch.revision, pin);
@@ -340,7 +339,7 @@ impl HubState {
             None => {
                 let group = self.groups.insert(Group { position, ..Group::default() });
                 self.by_position.insert(position, group);
-                self.catch_up.wake();
+                self.outboxes.catch_up.wake();
                 group
             }
         };
@@ -452,7 +451,7 @@ impl HubState {
             None => group,
         };
         self.by_position.insert(position, merged);
-        self.catch_up.wake();
+        self.outboxes.catch_up.wake();
     }
 
     /// Moves the watchers of the smaller group into the larger group, and returns the index of the larger group.
@@ -623,7 +622,7 @@ impl HubState {
     /// Updates the statistics, and stops receiving batches or reading history if no watcher is left for them. Call it
     /// after removing watchers and answering their streams.
     pub(super) fn after_removal(&mut self) {
-        self.catch_up.wake();
+        self.outboxes.catch_up.wake();
         self.deactivate_if_idle();
         self.refresh_counters();
     }

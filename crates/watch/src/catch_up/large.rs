@@ -3,9 +3,10 @@
 //!
 //! One pass over the revision's slices measures the responses of all watchers of a group. Each response is then queued
 //! as a whole, but [encoded as its client reads](crate::streamed). During the pass the thread does other work, so
-//! watchers may leave the group, but none joins it.
+//! watchers may leave the group, but none joins it. If memory is too short for all responses, each *portion* of the
+//! group's watchers gets a pass of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use kvorum_store::watch::{Deliveries, Interest, Watch};
@@ -33,8 +34,24 @@ pub(super) async fn deliver(
     window: &HistoryWindow,
     index: usize,
 ) -> Result<(), HistoryFailure> {
+    let revision = window.batches[index].revision;
+    let watchers = Vec::from_iter(inner.state.borrow().groups[group].registry.watches().map(|watch| watch.watcher));
+    for (number, portion) in watchers.chunks(inner.outbox.measured_responses_max()).enumerate() {
+        // The earlier portions may have filled the outboxes, which saves this pass.
+        let waits = |watcher: &u32| number > 0 && inner.state.borrow_mut().park_if_full(*watcher, group, revision);
+        let portion = BTreeSet::from_iter(portion.iter().copied().filter(|watcher| !waits(watcher)));
+        deliver_portion(LargeDelivery::new(inner, group, &portion), history, window, index).await?;
+    }
+    Ok(())
+}
+
+async fn deliver_portion(
+    mut delivery: LargeDelivery<'_>,
+    history: &dyn HistorySource,
+    window: &HistoryWindow,
+    index: usize,
+) -> Result<(), HistoryFailure> {
     let EventBatch { revision, events, .. } = &window.batches[index];
-    let mut delivery = LargeDelivery::new(inner, group);
     let all = SliceRequest {
         interest: window.interest.clone(),
         with_previous: delivery.interest_in_previous(),
@@ -42,7 +59,7 @@ pub(super) async fn deliver(
         events_max: if events.is_empty() { window.left_out_events } else { events.len() },
     };
 
-    let mut sliced = SlicedRevision::new(history, &inner.slices, all);
+    let mut sliced = SlicedRevision::new(history, &delivery.inner.slices, all);
     while !delivery.is_deserted()
         && let Some(slice) = sliced.read_next().await?
     {
@@ -62,9 +79,10 @@ struct LargeDelivery<'a> {
 }
 
 impl<'a> LargeDelivery<'a> {
-    fn new(inner: &'a Inner, group: usize) -> Self {
+    fn new(inner: &'a Inner, group: usize, portion: &BTreeSet<u32>) -> Self {
         let state = inner.state.borrow();
-        let watches = state.groups[group].registry.watches().map(|watch| (watch.watcher, watch.clone())).collect();
+        let watches = state.groups[group].registry.watches().filter(|watch| portion.contains(&watch.watcher));
+        let watches = watches.map(|watch| (watch.watcher, watch.clone())).collect();
         Self { inner, group, watches, responses: BTreeMap::new(), turn: Turn::new(inner) }
     }
 
@@ -77,14 +95,14 @@ impl<'a> LargeDelivery<'a> {
     }
 
     fn is_deserted(&self) -> bool {
-        self.inner.state.borrow().groups[self.group].registry.is_empty()
+        self.watches.is_empty() || self.inner.state.borrow().groups[self.group].registry.is_empty()
     }
 
     /// Adds the events of a slice to the responses of their watchers.
     async fn measure(&mut self, slice: &EventBatch, number: usize) {
-        let limits = &self.inner.outbox.limits;
-        let step = (limits.revision_deliveries / self.watches.len()).clamp(1, MATCHED_EVENTS_MAX);
-        let step = step.min(limits.deliveries_per_turn);
+        let watchers = self.inner.state.borrow().groups[self.group].registry.len().max(1);
+        let step = (self.inner.outbox.revision_deliveries_max() / watchers).clamp(1, MATCHED_EVENTS_MAX);
+        let step = step.min(self.inner.outbox.limits.deliveries_per_turn);
 
         let mut deliveries = Deliveries::default();
         for start in (0..slice.events.len()).step_by(step) {
@@ -94,9 +112,9 @@ impl<'a> LargeDelivery<'a> {
 
             for of_watcher in deliveries.by_watcher() {
                 let watcher = of_watcher[0].watcher;
+                let Some(watch) = self.watches.get(&watcher) else { continue };
                 let first = Place { slice: number, event: of_watcher[0].event as usize };
-                let begin =
-                    || self.inner.state.borrow().begin_large(self.watches[&watcher].clone(), slice.revision, first);
+                let begin = || self.inner.state.borrow().begin_large(watch.clone(), slice.revision, first);
                 let response = self.responses.entry(watcher).or_insert_with(begin);
                 of_watcher.iter().for_each(|delivery| response.add(&slice.events[delivery.event as usize]));
             }

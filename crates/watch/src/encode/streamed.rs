@@ -122,7 +122,8 @@ impl StreamedResponse {
         let event = EventRef::of(event, watch.wants_previous);
         let rest = event.field_length() - self.sent_of_event;
         let room = pieces.bytes_max.saturating_sub(pieces.size.bytes).clamp(1, PIECE_BYTES);
-        let length = if pieces.is_scarce { rest.min(room) } else { rest };
+        // Only a whole value is passed by reference, so the rest of an event is copied in pieces too.
+        let length = if pieces.is_scarce || self.sent_of_event > 0 { rest.min(room) } else { rest };
         self.unsent_bytes = self.unsent_bytes.checked_sub(length).ok_or_else(|| self.revision.changed())?;
         event.write(&mut Excerpt { pieces, skipped: self.sent_of_event, length });
         self.sent_of_event = if length < rest { self.sent_of_event + length } else { 0 };

@@ -226,6 +226,49 @@ fn while_memory_is_scarce_stalled_clients_hold_little_of_any_revision() {
 }
 
 #[test]
+fn the_rest_of_a_large_value_is_not_copied_at_once_when_memory_is_free_again() {
+    run(|| async {
+        let world = World::new(WatchConfig::default());
+        let value = "v".repeat(600_000);
+        world.put("large", &value);
+        world.hub.limit_unread_bytes(0);
+        let mut client = world.client();
+        client.watch(WatchCreateRequest { start_revision: 2, ..all_keys() });
+        assert!(client.next().await.created);
+        client.chunk().await;
+
+        world.hub.limit_unread_bytes(usize::MAX);
+        client.chunk().await;
+        assert!(world.hub.inner.outbox.thread_bytes.get() < 1_000);
+        assert!(client.events(1).await[0].kv.as_ref().unwrap().value == value.as_bytes());
+    });
+}
+
+#[test]
+fn while_memory_is_scarce_only_a_portion_of_the_watchers_has_a_response_queued() {
+    run(|| async {
+        let limits = WatchLimits { thread_bytes: 0, moves_per_turn: 10, ..WatchLimits::default() };
+        let world = World::new(WatchConfig { limits, ..WatchConfig::default() });
+        let mut client = world.client();
+        for _ in 0..100 {
+            client.watched(all_keys()).await;
+        }
+
+        world.put("large", &"w".repeat(8_000));
+        settle().await;
+        assert_eq!(world.publisher.statistics().pending_events, 10);
+
+        let mut watch_ids = Vec::new();
+        for _ in 0..100 {
+            watch_ids.push(client.next().await.watch_id);
+        }
+        watch_ids.sort_unstable();
+        assert_eq!(watch_ids, Vec::from_iter(0..100));
+        client.silent().await;
+    });
+}
+
+#[test]
 fn nothing_follows_a_response_whose_rest_cannot_be_read() {
     run(|| async {
         let (world, mut clients) = watchers_of_large_deletion(1).await;
