@@ -115,6 +115,18 @@ fn replies_that_outgrow_their_size_class_still_wait() {
     assert_eq!(run(mix).0, None);
 }
 
+/// Hundreds of watchers read slowly beside a nearly full index. What waits in their connections must count.
+#[test]
+fn slow_watchers_cost_no_listing_client_its_connection() {
+    let mix = Mix::plain(mix::Call::Events { bytes: 1_000_000 }, 300, 1).with(|mix| {
+        (mix.plan.limit, mix.index_bytes, mix.machine.program_bytes) = (512 * mix::MIB, 365 * mix::MIB, 70 * mix::MIB);
+        mix.floods.push(mix::Flood { call: mix::Call::List { bytes: 1_000_000 }, connections: 100, ..mix.floods[0] });
+        mix.floods[0].round_trip = std::time::Duration::from_millis(300);
+    });
+    let member = simulate(mix);
+    assert_eq!((member.fault(), member.have_floods_ended.get(), member.has_refused.get()), (None, true, false));
+}
+
 /// Each of these has broken an earlier form of the rules.
 #[test]
 #[ignore = "long"]

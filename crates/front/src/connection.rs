@@ -148,7 +148,7 @@ async fn shake_hands(
     // etcd serves a TLS port that has pages with Go's HTTP server, which allows any number of pings.
     let limits_pings = !info.is_secure || info.serves == PortContent::Calls;
     let socket = ClientSocket::new(stream, limits_pings.then_some(config.keepalive.gap_min));
-    let (socket, flusher) = gather(socket, Rc::clone(account), Rc::clone(windows));
+    let (socket, flusher) = gather(socket, account, Rc::clone(windows));
     let handshake = bursts::server_builder()
         .initial_window_size(windows.wide_bytes())
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX.min(account.stream_window as usize))

@@ -19,6 +19,8 @@ use crate::{Account, Charge, Grant, Pool, Purpose};
 const CONNECTION_WINDOW_BYTES: usize = 4 * MIB as usize;
 const PREFACE_BYTES: usize = 24;
 const SLICE_BYTES: usize = 64 * 1024;
+const PIECE_BYTES: usize = 32 * 1024;
+const GATHERED_BYTES_MAX: usize = 256 * 1024;
 
 /// A reply asks for its length, but its connection then holds about this part more, as measured with TLS.
 const OVERHEAD_PARTS: usize = 11;
@@ -101,6 +103,7 @@ impl Connection {
             Call::Forwarded { .. } => self.forward(request, block).await,
             Call::Get { bytes } => self.reply(bytes, bytes).await,
             Call::List { bytes } => self.reply(bytes, SLICE_BYTES).await,
+            Call::Events { bytes } => self.send_events(bytes).await,
             Call::Sort { bytes } => self.sort(bytes).await,
             Call::Watch { bytes } => self.watch(bytes).await,
         }
@@ -226,6 +229,34 @@ impl Connection {
             self.member.transfer(slice_bytes).await;
             self.travel().await;
             self.account.record_moved(slice_bytes);
+        }
+        Ok(())
+    }
+
+    /// Sends events through the connection's gathered writes, which wait for the client without a grant. Only the first
+    /// pieces are simulated.
+    async fn send_events(&self, bytes: usize) -> Result<(), Failure> {
+        let gathered_bytes_max = GATHERED_BYTES_MAX.min(self.account.stream_window as usize);
+        for _ in 0..bytes.div_ceil(gathered_bytes_max).min(3) {
+            let mut unsent = self.account.charge(Purpose::Transfer, 0);
+            let mut block = self.member.process.allocate(self.thread, 0);
+            while block.bytes() < gathered_bytes_max {
+                // The connection goes on sending while its stream waits.
+                let grant = self.account.grant(Pool::Memory, PIECE_BYTES);
+                if block.bytes() > 0 && matches!(grant, Grant::Awaited(_)) {
+                    break;
+                }
+                let _piece = self.granted(grant).await;
+                block.grow(PIECE_BYTES);
+                unsent.set(block.bytes());
+            }
+
+            if self.is_stalled {
+                pending::<()>().await;
+            }
+            self.member.transfer(block.bytes()).await;
+            self.travel().await;
+            self.account.record_moved(block.bytes());
         }
         Ok(())
     }

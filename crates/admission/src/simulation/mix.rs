@@ -67,6 +67,10 @@ pub(super) enum Call {
     List {
         bytes: usize,
     },
+    /// Past events for a watcher. Each piece has a grant only until it is written to the connection.
+    Events {
+        bytes: usize,
+    },
     Sort {
         bytes: usize,
     },
@@ -84,6 +88,7 @@ impl Call {
             3 => Self::Put { bytes: bytes.max(60_000), growth: pick(random, &[1, 4]) },
             4 => Self::Forwarded { bytes: bytes.min(60_000) },
             5 | 6 => Self::Get { bytes },
+            7 if bytes == 900 => Self::Events { bytes: pick(random, &[200_000, 1_000_000]) },
             7 => Self::List { bytes: pick(random, &[200_000, 1_000_000]) },
             8 => Self::Sort { bytes: pick(random, &[1, 10, 60]) * MIB as usize },
             _ => Self::Watch { bytes: pick(random, &[400, 200_000, 10_000_000]) },

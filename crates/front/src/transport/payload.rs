@@ -13,8 +13,8 @@ use kvorum_admission::{Account, Charge, Purpose};
 const SHARED_BYTES_MIN: usize = 4 * 1024;
 
 thread_local! {
-    /// The payload that h2 read last, which is the one it writes next.
-    static OFFERED: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
+    /// The payload that h2 read last, which is the one it writes next, and the size that it had at first.
+    static OFFERED: RefCell<(Bytes, usize)> = const { RefCell::new((Bytes::new(), 0)) };
 }
 
 /// Part of a reply. All its bytes count for its connection until the last is sent, because they are freed together.
@@ -45,7 +45,7 @@ impl Payload {
     #[inline]
     fn offer(&self) {
         if self.bytes.len() >= SHARED_BYTES_MIN {
-            OFFERED.set(self.bytes.clone());
+            OFFERED.set((self.bytes.clone(), self.held.bytes()));
         }
     }
 }
@@ -77,16 +77,17 @@ impl Buf for Payload {
 }
 
 /// Returns `bytes` without copying them if they are part of the payload that h2 read last. `None` otherwise, or if
-/// there are too few.
+/// there are too few. The last piece of a payload comes with the payload's size, because it keeps all of that allocated.
 #[inline]
-pub fn claim(bytes: &[u8]) -> Option<Bytes> {
+pub fn claim(bytes: &[u8]) -> Option<(Bytes, usize)> {
     if bytes.len() < SHARED_BYTES_MIN {
         return None;
     }
-    let offered = OFFERED.take();
+    let (offered, payload_bytes) = OFFERED.take();
     let outer = offered.as_ptr_range();
     let inner = bytes.as_ptr_range();
-    (outer.start <= inner.start && inner.end <= outer.end).then(|| offered.slice_ref(bytes))
+    let kept_bytes = if outer.end.addr() < inner.end.addr() + SHARED_BYTES_MIN { payload_bytes } else { 0 };
+    (outer.start <= inner.start && inner.end <= outer.end).then(|| (offered.slice_ref(bytes), kept_bytes))
 }
 
 #[cfg(test)]
@@ -102,9 +103,9 @@ mod tests {
         assert_eq!(claim(&[7; SHARED_BYTES_MIN]), None);
         assert_eq!(claim(slice), None, "an offer can be claimed only once");
         let slice = &payload.chunk()[..SHARED_BYTES_MIN];
-        let claimed = claim(slice).expect("the payload was just offered");
+        let (claimed, kept_bytes) = claim(slice).expect("the payload was just offered");
         assert_eq!(claimed.as_ptr(), piece[10..].as_ptr());
-        assert_eq!(claimed.len(), SHARED_BYTES_MIN);
+        assert_eq!((claimed.len(), kept_bytes), (SHARED_BYTES_MIN, 0));
         assert_eq!(claim(&payload.chunk()[..10]), None, "too small");
     }
 }

@@ -9,10 +9,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use kvorum_admission::Account;
+use kvorum_admission::{Account, Charge, Purpose};
 use kvorum_net::bodies::Bodies;
 use kvorum_net::client_socket::ClientSocket;
-use kvorum_net::gathering::GatheredWrites;
+use kvorum_net::gathering::{GATHERED_BYTES_MAX, GatheredWrites};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{StreamWindows, payload};
@@ -26,18 +26,22 @@ pub struct Flusher(Rc<RefCell<SocketState>>);
 
 struct SocketState {
     socket: ClientSocket,
-    account: Rc<Account>,
     windows: Rc<StreamWindows>,
     /// Whether h2 has written its SETTINGS, which are its first frame.
     has_settings: bool,
     writes: GatheredWrites,
+    /// What h2 has written since the socket last took everything.
+    gathered_bytes: usize,
+    /// Counts the writes that wait for the client. A payload counts only until h2 has written its end.
+    unsent: Charge,
     received_bytes: u64,
 }
 
 /// Splits a socket into the half for h2 and the half for the connection's task.
-pub fn gather(socket: ClientSocket, account: Rc<Account>, windows: Rc<StreamWindows>) -> (GatheringSocket, Flusher) {
-    let writes = GatheredWrites::default();
-    let state = SocketState { socket, account, windows, has_settings: false, writes, received_bytes: 0 };
+pub fn gather(socket: ClientSocket, account: &Rc<Account>, windows: Rc<StreamWindows>) -> (GatheringSocket, Flusher) {
+    let (writes, unsent) = (GatheredWrites::default(), account.charge(Purpose::Transfer, 0));
+    let state =
+        SocketState { socket, windows, has_settings: false, writes, gathered_bytes: 0, unsent, received_bytes: 0 };
     let state = Rc::new(RefCell::new(state));
     (GatheringSocket(Rc::clone(&state)), Flusher(state))
 }
@@ -75,42 +79,39 @@ impl Flusher {
 
     /// Sends a final GOAWAY frame because the client pinged too often.
     pub async fn send_go_away(&self) {
-        {
-            let state = &mut *self.0.borrow_mut();
-            // h2 writes complete frames, so this lands between two frames.
-            state.writes.copy(&state.socket.go_away());
-        }
+        // h2 writes complete frames, so this lands between two frames.
+        let frame = self.0.borrow().socket.go_away();
+        self.0.borrow_mut().writes.copy(&frame);
         self.wait_for_client().await;
     }
 
     /// Sends the rest, and waits a while for the client to close the connection.
     pub async fn wait_for_client(&self) {
-        let closed = poll_fn(|context| self.0.borrow_mut().poll_closed(context));
+        let closed = poll_fn(|context| {
+            ready!(self.poll_flush(context))?;
+            self.0.borrow_mut().socket.poll_closed(context)
+        });
         // The connection is closed in any case.
         drop(tokio::time::timeout(Duration::from_millis(GO_AWAY_MILLISECONDS), closed).await);
     }
 }
 
 impl SocketState {
-    /// Sends the gathered writes and discards input until the client closes the connection.
-    fn poll_closed(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_send(context))?;
-        self.socket.poll_closed(context)
-    }
-
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writes.poll_send(&mut self.socket.stream, context)
-    }
-
-    /// Waits until more writes may be gathered.
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writes.poll_room(&mut self.socket.stream, context)
+        let sent = self.writes.poll_send(&mut self.socket.stream, context);
+        self.gathered_bytes = if sent.is_ready() { 0 } else { self.gathered_bytes };
+        self.unsent.set(if sent.is_ready() { 0 } else { self.gathered_bytes.max(self.unsent.bytes()) });
+        sent
     }
 
     fn gather(&mut self, bytes: &[u8]) {
         self.socket.record_written(bytes);
+        self.gathered_bytes += bytes.len();
         match payload::claim(bytes) {
-            Some(piece) => self.writes.share(piece),
+            Some((piece, kept_bytes)) => {
+                self.unsent.set(self.unsent.bytes() + kept_bytes);
+                self.writes.share(piece);
+            }
             None if !std::mem::replace(&mut self.has_settings, true) => self.writes.copy(&self.windows.narrow(bytes)),
             None => self.writes.copy(bytes),
         }
@@ -119,7 +120,7 @@ impl SocketState {
 
 impl Drop for SocketState {
     fn drop(&mut self) {
-        if self.account.is_closed() {
+        if self.unsent.account().is_closed() {
             self.socket.stream.reset_on_close();
         }
     }
@@ -127,9 +128,9 @@ impl Drop for SocketState {
 
 impl AsyncRead for GatheringSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let SocketState { socket, account, received_bytes, .. } = &mut *self.0.borrow_mut();
+        let SocketState { socket, unsent, received_bytes, .. } = &mut *self.0.borrow_mut();
         let filled_bytes = buffer.filled().len();
-        let polled = super::poll_counted_read(account, socket, context, buffer);
+        let polled = super::poll_counted_read(unsent.account(), socket, context, buffer);
         *received_bytes += (buffer.filled().len() - filled_bytes) as u64;
         polled
     }
@@ -137,10 +138,7 @@ impl AsyncRead for GatheringSocket {
 
 impl AsyncWrite for GatheringSocket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let mut state = self.0.borrow_mut();
-        ready!(state.poll_room(context))?;
-        state.gather(bytes);
-        Poll::Ready(Ok(bytes.len()))
+        self.poll_write_vectored(context, &[io::IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -149,13 +147,12 @@ impl AsyncWrite for GatheringSocket {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.0.borrow_mut();
-        ready!(state.poll_room(context))?;
-        let mut count = 0;
-        for slice in slices {
-            state.gather(slice);
-            count += slice.len();
+        // A small member gathers less, as it also queues less in h2.
+        if state.gathered_bytes >= GATHERED_BYTES_MAX.min(state.unsent.account().stream_window as usize) {
+            ready!(state.poll_send(context))?;
         }
-        Poll::Ready(Ok(count))
+        slices.iter().for_each(|slice| state.gather(slice));
+        Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()))
     }
 
     /// With vectored writes h2 passes payloads by reference: small ones are copied once, into the buffer here, large
@@ -175,5 +172,48 @@ impl AsyncWrite for GatheringSocket {
         let mut state = self.0.borrow_mut();
         ready!(state.poll_send(context))?;
         Pin::new(&mut state.socket.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use bytes::Buf;
+    use kvorum_net::stream::Stream;
+    use tokio::io::AsyncReadExt;
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::transport::Payload;
+
+    #[tokio::test]
+    async fn writes_count_until_the_client_takes_them() {
+        for (payload_bytes, counted_bytes_min) in [(1_000, 1), (1_000_000, 1_000_000)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
+            let socket = ClientSocket::new(Stream::Plain(listener.accept().await.expect("accepted").0), None);
+            let accounts = crate::test_account::thread();
+            let account = accounts.open(None);
+            let (mut socket, flusher) = gather(socket, &account, StreamWindows::new(&account));
+            socket.0.borrow_mut().has_settings = true;
+            let counted_bytes = || {
+                accounts.sweep(Duration::ZERO);
+                account.budget().call_bytes()
+            };
+
+            // As h2 does, drop each payload once its end is written.
+            let context = &mut Context::from_waker(Waker::noop());
+            while flusher.poll_flush(context).is_ready() {
+                let mut payload = Payload::new(vec![0; payload_bytes].into(), &account);
+                payload.advance(payload_bytes.saturating_sub(10_000));
+                assert!(Pin::new(&mut socket).poll_write(context, payload.chunk()).is_ready());
+            }
+            assert!(counted_bytes() >= counted_bytes_min, "{} of {payload_bytes}", counted_bytes());
+
+            tokio::spawn(async move { client.read_to_end(&mut Vec::new()).await });
+            poll_fn(|context| flusher.poll_flush(context)).await.expect("the client reads");
+            assert_eq!(counted_bytes(), 0);
+        }
     }
 }
