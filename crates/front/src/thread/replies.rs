@@ -229,9 +229,20 @@ impl StreamedCall {
         is_sent
     }
 
-    /// Counts the call in the metrics once its reply is complete.
-    pub fn record_success(&self) {
+    /// Sends the last part. If the reply does not have the length that its client knows, the stream is reset.
+    pub async fn finish(mut self, mut stream: StreamResponder, last: Bytes) {
+        if last.len() != self.left {
+            tracing::error!(
+                announced = self.left,
+                encoded = last.len(),
+                "a reply differs from its announced length and was aborted; this is a bug, please report it"
+            );
+            return stream.reset();
+        }
         self.replies.core.metrics.grpc.unary(self.method, GrpcCode::OK);
+        if self.send(&mut stream, last).await {
+            stream.finish(Ok(()));
+        }
     }
 }
 

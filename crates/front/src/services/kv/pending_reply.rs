@@ -77,7 +77,8 @@ pub async fn read_and_send(mut reply: StoreReply, pending: PendingReply, progres
         Ok(None) => return,
         Err(status) => return reply.fail(status),
     };
-    if reply.respond.account().is_at_cap() || !reply.has_room(pending.held_bytes() - pending.sort_bytes()) {
+    let first_bytes = (pending.held_bytes() - pending.sort_bytes()).max(pending.found_bytes().min(BACKEND_SLICE_BYTES));
+    if reply.respond.account().is_at_cap() || !reply.has_room(first_bytes) {
         pending.forget_results();
     }
     let _sort = reply.count(pending.held_bytes() - pending.kept_bytes());
@@ -88,7 +89,7 @@ pub async fn read_and_send(mut reply: StoreReply, pending: PendingReply, progres
         Ok(short) => reply.send(revision, &short),
         Err(pending) => {
             let pieces = pending.into_pieces(&reply.context.core.header(revision));
-            stream(reply, pieces, kept_bytes).await;
+            stream(reply, pieces, kept_bytes, first_bytes).await;
         }
     }
 }
@@ -122,22 +123,23 @@ async fn read(
     }
 }
 
-/// Streams a long reply at the client's pace. If it does not have the announced length, the stream is reset.
-async fn stream(reply: StoreReply, mut pieces: ReplyPieces, kept_bytes: usize) {
+/// Streams a long reply at the client's pace. Kept results come with a grant of `first_bytes`. That grant lasts until
+/// they are sent, because a wait for another would leave them uncounted.
+async fn stream(reply: StoreReply, mut pieces: ReplyPieces, kept_bytes: usize, first_bytes: usize) {
     let message_bytes = pieces.bytes();
     let is_read_only = matches!(reply.owner, ReplyOwner::ReadOnly(_));
-    let Some((mut streamed, mut stream)) = reply.stream(message_bytes, kept_bytes) else { return };
+    let granted_bytes = if kept_bytes > 0 { first_bytes } else { 0 };
+    let Some((mut streamed, mut stream)) = reply.stream(message_bytes, granted_bytes) else { return };
     let mut piece = finish_head(begin_frame(0), message_bytes);
     let mut progress = Progress::More;
-    loop {
+    while progress != Progress::Done {
         if !streamed.send(&mut stream, piece).await {
             return;
         }
-        if progress == Progress::Done {
-            break;
-        }
         // Even a slice from memory may be one large value.
-        if !streamed.reserve(&mut stream, BACKEND_SLICE_BYTES).await {
+        if message_bytes - streamed.left < kept_bytes {
+            end_slice().await;
+        } else if !streamed.reserve(&mut stream, BACKEND_SLICE_BYTES).await {
             return;
         }
         let advanced = if progress == Progress::NeedsBackend {
@@ -154,14 +156,5 @@ async fn stream(reply: StoreReply, mut pieces: ReplyPieces, kept_bytes: usize) {
         };
         piece = Bytes::from(pieces.take());
     }
-    if streamed.left > 0 {
-        tracing::error!(
-            announced = message_bytes,
-            missing = streamed.left,
-            "a reply is shorter than announced and was aborted; this is a bug, please report it"
-        );
-        return stream.reset();
-    }
-    streamed.record_success();
-    stream.finish(Ok(()));
+    streamed.finish(stream, piece).await;
 }

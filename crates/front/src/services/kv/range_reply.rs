@@ -12,8 +12,8 @@ use super::store_reply::{StoreReply, break_off};
 use crate::limits::{
     BACKEND_SLICE_BYTES, COLLECTED_RANGE_BYTES_MAX, LONG_RANGES_PER_THREAD, MEASURE_SLICE_KEYS, RANGE_SLICE_BYTES,
 };
-use crate::thread::{StreamedCall, Turn, end_slice, on_reader_pool, read_status, timed_read};
-use crate::transport::{HEAD_BYTES, Status, StreamResponder, begin_frame, finish_head};
+use crate::thread::{Turn, end_slice, on_reader_pool, read_status, timed_read};
+use crate::transport::{HEAD_BYTES, Status, begin_frame, finish_head};
 
 pub fn answer(mut reply: StoreReply, request: &RangeRequest) {
     let cursor = match reply.context.core.reader.range(request) {
@@ -180,31 +180,13 @@ async fn stream(reply: StoreReply, mut cursor: RangeCursor, rest_bytes: usize) {
         };
 
         progress = match advanced {
-            Ok(Progress::Done) => return finish_stream(streamed, cursor, stream).await,
+            Ok(Progress::Done) => return streamed.finish(stream, cursor.finish().into_rest().into()).await,
             Ok(progress) => progress,
             Err(error) => return break_off(stream, true, &error),
         };
         if !streamed.send(&mut stream, Bytes::from(cursor.take_encoded())).await {
             return;
         }
-    }
-}
-
-/// Sends the last slice of a streamed reply. If the reply does not have the announced length, the stream is reset: the
-/// client already knows the length.
-async fn finish_stream(mut streamed: StreamedCall, cursor: RangeCursor, mut stream: StreamResponder) {
-    let rest = Bytes::from(cursor.finish().into_rest());
-    if rest.len() != streamed.left {
-        tracing::error!(
-            announced = streamed.left,
-            encoded = rest.len(),
-            "a range reply differs from its announced length and was aborted; this is a bug, please report it"
-        );
-        return stream.reset();
-    }
-    streamed.record_success();
-    if streamed.send(&mut stream, rest).await {
-        stream.finish(Ok(()));
     }
 }
 
