@@ -247,7 +247,8 @@ impl Budget {
     }
 
     /// How much of a pool one flood may get. Half of the capacity stays free for calls that will have to wait. Those
-    /// can in turn never take all room, because only grants let them end.
+    /// can in turn never take all room, because only grants let them end. Grants have no other floor: near the
+    /// ceiling, a wait saves an eviction.
     #[inline]
     pub(crate) fn room(&self, pool: Pool) -> usize {
         if pool == Pool::Log {
@@ -255,7 +256,8 @@ impl Budget {
         }
         let capacity = self.capacity();
         let taken = self.held[Purpose::Call as usize].load(Relaxed);
-        (capacity.saturating_sub(taken) / 2).max(capacity / FLOOR_PARTS as usize)
+        let measured = if Rule::GrantsGiveWay.is_on() { self.shares.measured_calls.bytes() } else { usize::MAX };
+        (capacity.min(measured).saturating_sub(taken) / 2).max(capacity / FLOOR_PARTS as usize)
     }
 
     pub fn room_per_thread(&self, pool: Pool) -> usize {
@@ -264,7 +266,7 @@ impl Budget {
 
     /// Whether a call waits for memory that other connections hold.
     pub fn is_starved(&self) -> bool {
-        self.pool(Pool::Memory).is_starved()
+        self.pool(Pool::Memory).is_starved.load(Relaxed)
     }
 }
 

@@ -21,6 +21,8 @@ pub(crate) enum Rule {
     ConnectionsAreLimited,
     /// A share grows only while the measured process is below its ceiling.
     SharesFollowMeasurement,
+    /// Grants give up the floor of calls before any connection is closed.
+    GrantsGiveWay,
     /// Cached values give way before any client does.
     ValuesGiveWay,
     /// A database in a tmpfs gets only what the process leaves.
@@ -43,7 +45,7 @@ pub(crate) enum Rule {
 
 impl Rule {
     #[cfg(test)]
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 19] = [
         Self::LargeCallsWait,
         Self::SizesAreSeparate,
         Self::CallsWaitBelowCap,
@@ -53,6 +55,7 @@ impl Rule {
         Self::SortsAreLimited,
         Self::ConnectionsAreLimited,
         Self::SharesFollowMeasurement,
+        Self::GrantsGiveWay,
         Self::ValuesGiveWay,
         Self::FilesInMemoryAreLimited,
         Self::SmallestVoterDecides,

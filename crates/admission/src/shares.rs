@@ -42,6 +42,8 @@ pub(crate) struct Shares {
     pub(crate) planned_calls: Figure,
     /// The limit for all calls, including waiting ones.
     pub(crate) calls: Figure,
+    /// What calls may hold by the measurement alone. It leaves half a margin for the reads that need no grant.
+    pub(crate) measured_calls: Figure,
     /// A connection whose calls hold less than this is not what fills the memory, so none of them is rejected.
     pub(crate) blameless_calls: Figure,
     /// The limit for streams and watchers, once the calls have given way.
@@ -126,6 +128,7 @@ impl Shares {
         let counted = plan.calls(measured.fixed_bytes()).max(plan.reserve() - plan.margin());
         let calls = now.share(now.call_bytes, plan.ceiling()).min(counted);
         self.calls.set(calls);
+        self.measured_calls.set((now.call_bytes + plan.ceiling()).saturating_sub(now.used_bytes() + plan.margin() / 2));
         self.blameless_calls.set(calls / measured.connections.max(1) / HOLDING_PER_FREE_BYTE as u64);
     }
 

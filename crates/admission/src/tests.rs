@@ -177,7 +177,9 @@ fn a_full_log_takes_only_one_small_write_of_each_further_connection() {
 fn grants_follow_the_measured_memory_and_the_limit() {
     run(async |[accounts, other]| {
         let account = accounts.open(None);
-        for (limit, anonymous, expected) in [(256, 20, 81), (256, 196, 19), (256, 300, 9), (512, 96, 193)] {
+        for (limit, anonymous, expected) in
+            [(256, 20, 81), (256, 196, 13), (256, 214, 4), (256, 300, 2), (512, 96, 185)]
+        {
             let measured = Measurement { anonymous_bytes: anonymous << 20, ..Measurement::default() };
             account.budget().update(MemoryPlan { limit: limit << 20 }, &measured);
             [&accounts, &other].into_iter().for_each(|accounts| evict(accounts));

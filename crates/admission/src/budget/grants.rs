@@ -37,17 +37,13 @@ pub(crate) struct PoolState {
     /// The set of classes for which calls wait.
     awaited_classes: AtomicU32,
     /// Whether a connection that holds little waits for what others hold.
-    is_starved: AtomicBool,
+    pub(super) is_starved: AtomicBool,
 }
 
 impl PoolState {
     #[inline]
     pub(crate) fn is_awaited(&self) -> bool {
         self.is_awaited.load(SeqCst)
-    }
-
-    pub(crate) fn is_starved(&self) -> bool {
-        self.is_starved.load(Relaxed)
     }
 }
 

@@ -39,6 +39,9 @@ fn needed_for(rule: Rule) -> (Mix, Fault) {
         Rule::SharesFollowMeasurement => {
             (Mix::plain(LARGE_GET, 300, 1).with(|mix| mix.machine.program_bytes = 180 * MIB), NeedlessClosing)
         }
+        Rule::GrantsGiveWay => {
+            (Mix::plain(LARGE_GET, 300, 1).with(|mix| mix.machine.program_bytes = 226 * MIB), NeedlessClosing)
+        }
         Rule::ValuesGiveWay => (
             Mix::plain(IMPORT, 10, 30).with(|mix| {
                 (mix.plan, mix.index_bytes) = (MemoryPlan { limit: 2_048 * MIB }, 1_600 * MIB);
