@@ -39,31 +39,33 @@ pub struct Account {
     pub stream_window: u32,
     held: [Cell<usize>; Purpose::COUNT],
     holdings: [Arc<Holding>; Pool::ALL.len()],
-    classes: [Classes; Pool::ALL.len()],
+    grants: [Grants; Pool::ALL.len()],
     /// The size of the unread watch events. It is not part of `held`, because connections share large values.
     unread_event_bytes: Cell<usize>,
     /// The requests that are not read because they wait for a grant.
     paused_streams: Cell<usize>,
+    /// What the client has sent ahead of its calls, beyond the windows of `paused_streams`.
+    backlog_bytes: Cell<usize>,
     progress: Progress,
     /// Wakes the connection's task, which waits in [`Self::until_closed`].
     connection: RefCell<Waker>,
 }
 
-/// The size classes of what a connection holds of one pool.
+/// What the budget has allowed a connection to hold of one pool.
 #[derive(Default)]
-struct Classes {
-    /// The class in which the connection's last grant was judged.
-    granted: Cell<SizeClass>,
+struct Grants {
+    /// The holding that the connection's last grant was judged for, or any lower holding since.
+    bytes: Cell<usize>,
     /// The class whose total includes the holding.
-    counted: Cell<SizeClass>,
+    counted_in: Cell<SizeClass>,
 }
 
-impl Classes {
+impl Grants {
     /// A connection often holds a little more than it has asked for. It then stays in the class of its grant, which
     /// would otherwise look empty however many connections got that grant.
     #[inline]
-    fn for_holding(&self, bytes: usize) -> SizeClass {
-        let (own, granted) = (SizeClass::of(bytes), self.granted.get());
+    fn class_of(&self, holding_bytes: usize) -> SizeClass {
+        let (own, granted) = (SizeClass::of(holding_bytes), SizeClass::of(self.bytes.get()));
         if own.0 == granted.0 + 1 { granted } else { own }
     }
 }
@@ -97,10 +99,11 @@ impl Account {
         self.paused_streams.update(|count| if is_paused { count + 1 } else { count - 1 });
     }
 
-    /// What the waiting requests are charged for their stream windows.
+    /// Records how much has arrived that no call has read. Returns the part that no waiting request is charged for.
     #[inline]
-    pub fn paused_bytes(&self) -> usize {
-        self.paused_streams.get() * self.stream_window as usize
+    pub fn record_unread_requests(&self, bytes: usize) -> usize {
+        self.backlog_bytes.set(bytes.saturating_sub(self.paused_streams.get() * self.stream_window as usize));
+        self.backlog_bytes.get()
     }
 
     /// Gives the connection's task a turn.

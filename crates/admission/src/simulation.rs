@@ -40,6 +40,8 @@ enum Fault {
     LogIsLong,
     /// A single large call has waited for longer than it takes to close stalled clients.
     LargeCallStarved,
+    /// A connection's calls were rejected because of one grant that it had got.
+    RejectedForGrant,
     /// A call was rejected, although all clients were ordinary ones.
     OrdinaryLoadFailed,
     /// A connection was closed, although waits and rejections would have been enough.

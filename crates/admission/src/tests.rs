@@ -559,6 +559,16 @@ fn a_silent_client_is_evicted_before_a_busy_one_that_holds_more() {
 }
 
 #[test]
+fn a_client_that_sends_far_ahead_is_evicted_before_one_whose_larger_requests_wait() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let held = [19, 7].map(|mib| accounts.open("10.0.0.1:1".parse().ok()).charge(Purpose::Call, mib * MIB));
+    held[1].account().record_unread_requests(7 * MIB);
+    measure(held[0].account().budget(), 0, 2, 241);
+    evict(&accounts);
+    assert_eq!(held.each_ref().map(|charge| closing(charge.account())), [None, Some(ClosingReason::Evicted)]);
+}
+
+#[test]
 fn a_client_that_has_waited_for_its_reply_is_not_silent() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let [reader, watcher, flood] = [(); 3].map(|()| accounts.open("10.0.0.1:1".parse().ok()));

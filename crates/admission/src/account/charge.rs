@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use super::Account;
 use crate::budget::grants::Ticket;
-use crate::holdings::{Pool, Purpose, SizeClass};
+use crate::holdings::{Pool, Purpose};
 use crate::parameters::WAITING_CALL_BYTES;
 
 impl Account {
@@ -37,7 +37,7 @@ impl Account {
 
     #[inline]
     fn record_grant(&self, pool: Pool, bytes: usize) {
-        self.classes[pool as usize].granted.set(SizeClass::of(pool.granted(self.held()) + bytes));
+        self.grants[pool as usize].bytes.set(pool.granted(self.held()) + bytes);
     }
 
     /// Takes `bytes` of a pool, at once or in the connection's turn.
@@ -147,9 +147,12 @@ impl Charge {
             let holding = pool.granted(account.held());
             account.holdings[pool as usize].charged_bytes.store(holding, Relaxed);
 
-            let classes = &account.classes[pool as usize];
-            let class = classes.for_holding(holding);
-            let from = (classes.counted.replace(class), holding + before - bytes);
+            let grants = &account.grants[pool as usize];
+            if bytes < before {
+                grants.bytes.update(|granted| granted.min(holding));
+            }
+            let class = grants.class_of(holding);
+            let from = (grants.counted_in.replace(class), holding + before - bytes);
             account.all.ledger.resize_holding(pool, from, (class, holding));
         }
 

@@ -191,13 +191,16 @@ impl Account {
         time
     }
 
-    /// Silent clients that hold memory are evicted first, then those that hold most, and last the newest of the rest.
+    /// Clients that are silent while they hold memory, or that send far ahead, are evicted first. Then come those that
+    /// hold most, and last the newest of the rest.
+    ///
     /// Holdings count as equal if they are smaller than the connection itself, so one ordinary reply does not decide.
     /// A connection's streams and watchers count only beyond [`MODEST_BYTES`].
     fn eviction_rank(&self) -> (bool, usize, usize) {
         let is_silent = self.may_await_client() && self.all.sweeps.get() > self.progress.active_at_sweep.get() + 1;
         let spared_bytes = self.held()[Purpose::Stream as usize].min(MODEST_BYTES);
-        (is_silent, (self.evictable_bytes() - spared_bytes).max(CONNECTION_BYTES as usize), self.caller.connection)
+        let is_at_fault = is_silent || self.backlog_bytes.get() > MODEST_BYTES;
+        (is_at_fault, (self.evictable_bytes() - spared_bytes).max(CONNECTION_BYTES as usize), self.caller.connection)
     }
 
     /// Whether the connection's calls and unread events take so much memory that its client may have stalled. Waiting

@@ -1,8 +1,8 @@
 //! When a call gets "too many requests" instead of waiting. The rule is that of grants, but for single connections and
-//! for all their memory: **the less is free, the less a connection may hold**.
+//! for the memory that no grant covers: **the less is free, the less a connection may hold**.
 
 use super::{Account, Charge};
-use crate::holdings::Purpose;
+use crate::holdings::{Pool, Purpose};
 use crate::parameters::{
     CONNECTION_BYTES_MAX, HOLDING_PER_FREE_BYTE, LARGE_MESSAGE_BYTES_MIN, MODEST_BYTES, SMALL_HOLDING_BYTES,
 };
@@ -43,8 +43,10 @@ impl Account {
     /// Whether the connection holds so much memory that its further calls are rejected.
     #[inline]
     pub fn is_full(&self) -> bool {
-        // Writes that the member has let in end without their client's help.
-        let (bytes, budget) = (self.bytes() - self.held[Purpose::Served as usize].get(), self.budget());
+        // What the member has granted or is working on is not the client's fault.
+        let [call, transfer, ..] = self.held();
+        let granted_bytes = self.grants[Pool::Memory as usize].bytes.get();
+        let (bytes, budget) = (call + transfer.saturating_sub(granted_bytes), self.budget());
         let is_to_blame =
             is_too_much(bytes, || budget.free_for_calls()) && bytes >= budget.shares.blameless_calls.bytes();
         self.is_at_cap() || (is_to_blame && Rule::FullConnectionsAreRejected.is_on())

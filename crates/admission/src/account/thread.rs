@@ -60,9 +60,10 @@ impl Accounts {
             stream_window: budget.plan().stream_window(),
             held: Default::default(),
             holdings: Default::default(),
-            classes: Default::default(),
+            grants: Default::default(),
             unread_event_bytes: Cell::default(),
             paused_streams: Cell::default(),
+            backlog_bytes: Cell::default(),
             progress: Progress::new(self.sweeps.get()),
             connection: RefCell::new(Waker::noop().clone()),
         })
@@ -127,7 +128,7 @@ impl Accounts {
             for pool in Pool::ALL {
                 let bytes = pool.granted(account.held());
                 if bytes > pool.small_holding_bytes() {
-                    by_class[pool as usize][account.classes[pool as usize].counted.get().0] += bytes;
+                    by_class[pool as usize][account.grants[pool as usize].counted_in.get().0] += bytes;
                 }
             }
         }

@@ -115,5 +115,7 @@ async fn call_once(member: &Member, connection: &Connection) {
 
     // Each of those holders may first send the rest of its request.
     let grant = connection.account.grant(crate::Pool::Memory, bytes);
-    member.check(timeout(LARGE_WAIT_MAX + 2 * flood.round_trip, grant).await.is_ok(), Fault::LargeCallStarved);
+    let granted = timeout(LARGE_WAIT_MAX + 2 * flood.round_trip, grant).await;
+    member.check(granted.is_ok(), Fault::LargeCallStarved);
+    member.check(!connection.account.is_full(), Fault::RejectedForGrant);
 }

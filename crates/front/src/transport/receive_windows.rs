@@ -10,19 +10,21 @@
 //! the client: it deducts them from h2's SETTINGS, and sends them later, in a WINDOW_UPDATE of its own.
 //!
 //! Unread requests take nothing from the connection's window, so no stream waits for another one. They count as memory
-//! of the connection instead.
+//! of the connection instead. h2 cannot keep a single stream narrow, so a widened Watch stream may pile up a whole wide
+//! window without a grant. Its connection is then among the first to be evicted.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use h2::StreamId;
 use h2::server::Connection;
 use kvorum_admission::parameters::CONNECTION_BYTES_MAX;
 use kvorum_admission::{Account, Charge, Purpose};
 use kvorum_net::bodies::{Bodies, Body};
 
+use super::{GatheringSocket, Payload};
 use crate::limits::{CONNECTION_WINDOW_BYTES, WIDENING_BYTES};
 
 /// Counting the unread requests visits every stream, so it is done once for so many received bytes. That is early
@@ -129,12 +131,9 @@ impl ConnectionWindow {
 
     /// Call this before each poll of the connection. The calls have then had their turn to read what has arrived.
     #[inline]
-    pub fn adapt<T, B: Buf>(&mut self, connection: &mut Connection<T, B>, received_bytes: u64, bodies: &Bodies)
-    where
-        T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
-    {
-        if self.is_count_due(received_bytes) {
-            self.counted_at_bytes = received_bytes;
+    pub fn adapt(&mut self, connection: &mut Connection<GatheringSocket, Payload>, read_bytes: u64, bodies: &Bodies) {
+        if self.is_count_due(read_bytes) {
+            self.counted_at_bytes = read_bytes;
             bodies.count_unread();
         }
 
@@ -142,6 +141,6 @@ impl ConnectionWindow {
         if std::mem::replace(&mut self.added_bytes, unread_bytes) != unread_bytes {
             connection.set_target_window_size(CONNECTION_WINDOW_BYTES + unread_bytes as u32);
         }
-        self.unread.set(unread_bytes.saturating_sub(self.unread.account().paused_bytes()));
+        self.unread.set(self.unread.account().record_unread_requests(unread_bytes));
     }
 }
