@@ -42,7 +42,7 @@ impl Payload {
         &self.bytes
     }
 
-    #[inline]
+    #[inline(always)]
     fn offer(&self) {
         if self.bytes.len() >= SHARED_BYTES_MIN {
             OFFERED.set((self.bytes.clone(), self.held.bytes()));

@@ -104,7 +104,7 @@ impl SocketState {
         sent
     }
 
-    fn gather(&mut self, bytes: &[u8]) {
+    fn gather(&mut self, bytes: &[u8]) -> usize {
         self.socket.record_written(bytes);
         self.gathered_bytes += bytes.len();
         match payload::claim(bytes) {
@@ -115,6 +115,7 @@ impl SocketState {
             None if !std::mem::replace(&mut self.has_settings, true) => self.writes.copy(&self.windows.narrow(bytes)),
             None => self.writes.copy(bytes),
         }
+        bytes.len()
     }
 }
 
@@ -151,8 +152,7 @@ impl AsyncWrite for GatheringSocket {
         if state.gathered_bytes >= GATHERED_BYTES_MAX.min(state.unsent.account().stream_window as usize) {
             ready!(state.poll_send(context))?;
         }
-        slices.iter().for_each(|slice| state.gather(slice));
-        Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()))
+        Poll::Ready(Ok(slices.iter().map(|slice| state.gather(slice)).sum()))
     }
 
     /// With vectored writes h2 passes payloads by reference: small ones are copied once, into the buffer here, large
