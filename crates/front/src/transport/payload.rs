@@ -77,7 +77,8 @@ impl Buf for Payload {
 }
 
 /// Returns `bytes` without copying them if they are part of the payload that h2 read last. `None` otherwise, or if
-/// there are too few. The last piece of a payload comes with the payload's size, because it keeps all of that allocated.
+/// there are too few. The last piece of a payload comes with the payload's size, because it keeps all of that
+/// allocated.
 #[inline]
 pub fn claim(bytes: &[u8]) -> Option<(Bytes, usize)> {
     if bytes.len() < SHARED_BYTES_MIN {
