@@ -366,29 +366,18 @@ mod tests {
 # All causes that `why` names
 
 [`kvorumctl why`](../problems/slow.md) gives each finding one of these causes. Their names do not change \
-between versions. A finding has the
-figures, and often more exact advice. [Another page](diagnosis.md) has the rules and thresholds.
+between versions. The finding itself has the
+figures, and says what to do. [Another page](diagnosis.md) has the rules and thresholds.
 
-| cause | meaning | remedy |
-|---|---|---|
+| cause | meaning |
+|---|---|
 ";
-
-    /// Flags are code, so that their dashes stay as they are.
-    fn markdown(word: &str) -> String {
-        let flag = word.trim_start_matches('(').trim_end_matches(['.', ',', ';', ')']);
-        if flag.starts_with("--") { word.replace(flag, &format!("`{flag}`")) } else { word.to_owned() }
-    }
 
     #[test]
     fn causes_reference_page() {
         let mut page = INTRODUCTION.to_owned();
         for cause in Cause::ALL {
-            let Entry { meaning, remedy, .. } = entry(*cause);
-            let mut parts: Vec<String> = remedy.split('`').map(str::to_owned).collect();
-            for prose in parts.iter_mut().step_by(2) {
-                *prose = prose.split(' ').map(markdown).collect::<Vec<_>>().join(" ");
-            }
-            page += &format!("| `{}` | {meaning} | {} |\n", cause.name(), parts.join("`"));
+            page += &format!("| `{}` | {} |\n", cause.name(), entry(*cause).meaning);
         }
         kvorum_testkit::reference::compare("causes.md", &page);
     }
