@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "\
 
 [`kvorumctl`](#kvorumctl) talks to a running cluster, like `etcdctl`.
 [`kvorumutl`](#kvorumutl) works on files, like `etcdutl`.
-Add `--help` to a command to see its full description and examples.
+Add `--help` to a command to see its full description, the meaning and default of each flag, and examples.
 [Differences from etcd](../differences.md#kvorumctl) lists where the tools behave differently from etcd's.
 ";
 
@@ -19,31 +19,31 @@ fn commands_reference_page() {
     for root in [&crate::ctl::PROGRAM.root, &crate::utl::PROGRAM.root] {
         page.push_str(&format!("\n## {0}\n\nEvery command of `{0}` accepts these flags:\n", root.name));
         add_flags(&mut page, root.flags);
-        add_subcommands(&mut page, root.name, root);
+        page.push_str("\n| command | purpose | further flags |\n|---|---|---|\n");
+        add_subcommands(&mut page, "", root, &[]);
     }
     compare("commands.md", &page);
 }
 
-/// Adds a section for each command below `group`. A nested group gets a section only if it has flags of its own.
-fn add_subcommands(page: &mut String, group_name: &str, group: &Command) {
+/// Adds a row for each command below `group`. Each of them also accepts `group_flags`.
+fn add_subcommands(page: &mut String, group_name: &str, group: &Command, group_flags: &[Flag]) {
     let Action::Group(commands) = group.action else { return };
     for command in commands {
         let name = format!("{group_name} {}", command.name);
-        if !matches!(command.action, Action::Group(_)) {
+        let mut flags = [group_flags, command.flags].concat();
+        flags.sort_by_key(|flag| flag.name);
+
+        if matches!(command.action, Action::Group(_)) {
+            add_subcommands(page, &name, command, &flags);
+        } else {
             let usage = format!("{name} {}", command.operands);
-            page.push_str(&format!("\n### {name}\n\n`{}`: {}.\n", usage.trim_end(), command.about));
-        } else if !command.flags.is_empty() {
-            page.push_str(&format!("\n### {name}\n\nEvery subcommand of `{name}` accepts these flags:\n"));
+            let names: Vec<String> = flags.iter().map(|flag| format!("`--{}`", flag.name)).collect();
+            page.push_str(&row(&[&format!("`{}`", usage.trim()), command.about, &names.join(", ")]));
         }
-        add_flags(page, command.flags);
-        add_subcommands(page, &name, command);
     }
 }
 
 fn add_flags(page: &mut String, flags: &[Flag]) {
-    if flags.is_empty() {
-        return;
-    }
     let mut flags = flags.to_vec();
     flags.sort_by_key(|flag| flag.name);
 
