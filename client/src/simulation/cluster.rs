@@ -1,5 +1,12 @@
-//! Three scripted members over one store: their faults, tokens and unary calls. They must behave as
-//! `docs/client-assumptions.md` says of etcd.
+//! Three scripted members over one store: their faults, tokens and unary calls. They must behave as etcd does in
+//! everything that the client relies on or works around, and were compared with the source of etcd 3.4.23 and 3.7.5:
+//! `v3rpc`, `mvcc`, `auth/simple_token.go`, `etcdserver/v3_server.go` and `grpcproxy`. `cargo xtask test beside_go`
+//! checks the client on real servers, by comparing its events with those of `clientv3`.
+//!
+//! Two things that etcd does are not simulated:
+//! - etcd 3.4.45 and 3.7 may confirm a watch with a later revision than the one at which the watch began. The client
+//!   delivers only the events after the confirmed revision.
+//! - etcd rejects a call with "no leader" before it proposes the call, so the client repeats such a write elsewhere.
 
 mod stalls;
 pub mod streams;
