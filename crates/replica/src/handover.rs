@@ -6,6 +6,7 @@
 //!
 //! A *trial* tests both conditions. The leader appends an empty entry, and a majority must store that entry quickly
 //! while the leader is still stalled. An election needs the same: a sync on a majority within an election timeout.
+//! The trial cannot test how fast the successor applies entries and commits its database.
 //!
 //! A leader with `--avoid-leadership` resigns after the same trial, but only for a member that does not avoid
 //! leadership too. So the leadership never goes back and forth between such members.
