@@ -189,13 +189,11 @@ fn methods_are_found_by_path() {
 const INTRODUCTION: &str = "\
 # All metrics of a member
 
-`/metrics` on the client port, and on `--listen-metrics-urls`, is a page in Prometheus' text format. \
-Metrics have etcd's names and meanings, so
-that dashboards and alerts for etcd work. [Monitor](../monitor.md) says which ones to watch.
+`/metrics` on the client port, and on `--listen-metrics-urls`, is a page in Prometheus' text format. It has the type and
+the meaning of each metric. [Monitor](../monitor.md) says which ones to watch.
 
-Those that begin with `grpc_server_handling_` need `--metrics=extensive`. Those that describe other members, \
-alarms or health checks appear
-once there is something to report.
+Metrics that begin with `grpc_server_handling_` need `--metrics=extensive`. Those that describe other members, alarms or
+health checks appear once there is something to report.
 ";
 
 #[test]
@@ -214,9 +212,15 @@ fn metrics_reference_page() {
     });
     let mut families: Vec<_> = families.collect();
     families.sort_unstable();
-    let mut page = format!("{INTRODUCTION}\n| metric | type | meaning |\n|---|---|---|\n");
-    for (name, kind, help) in families {
+    let (own, of_etcd): (Vec<_>, Vec<_>) = families.into_iter().partition(|(name, ..)| name.starts_with("kvorum_"));
+
+    let mut page = format!("{INTRODUCTION}\n## Kvorum's own\n\n| metric | type | meaning |\n|---|---|---|\n");
+    for (name, kind, help) in own {
         page.push_str(&kvorum_testkit::reference::row(&[&format!("`{name}`"), kind, help]));
+    }
+    page.push_str("\n## As in etcd\n\nThese metrics have etcd's names and meanings:\n\n");
+    for (name, ..) in of_etcd {
+        page.push_str(&format!("- `{name}`\n"));
     }
     kvorum_testkit::reference::compare("metrics.md", &page);
 }
