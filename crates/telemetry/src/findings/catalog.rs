@@ -130,7 +130,7 @@ pub fn entry(cause: Cause) -> Entry {
              the only member, restore a backup, or see `kvorumutl verify --help`.")
             .explains(&[FailingRequests, LeaderChanges]),
         NoChecksums => row("A member's database was created by a release before 0.2, and has [no \
-            checksums](../problems/damaged-database.md#databases-without-checksums).",
+            checksums](../upgrade.md#add-checksums).",
             "A member of release 0.5 or later adds them by itself, once another member has confirmed its keys. It \
              needs disk space for a copy of the database. If this lasts, its log says why."),
         StalledDisk => row("A write to the log, or a commit of the database, does not end.",
