@@ -1,5 +1,6 @@
-//! Runs the command lines of the last release, and compares exit codes, output and effects. `commands/README.md`
-//! describes their file.
+//! Runs the command lines of the last release, and compares exit codes, output and effects. They are in the file in
+//! `commands` that is named after that release. The file begins with [`kinds`], and continues with [`scenario`]s; a
+//! line that begins with `#` is a comment. A line is changed or removed only with an upgrade step in the changelog.
 //!
 //! The programs of this workspace must pass the file. To show that the file is true, the release must pass it too.
 

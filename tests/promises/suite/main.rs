@@ -10,7 +10,7 @@
 //!    `KVORUM_RECORD_RELEASE=NAME cargo test -p kvorum-promises`, which writes `lists/NAME.txt`.
 //! 2. Add each public item that the release introduces to the program for its subject.
 //! 3. Rename the files in `commands` and `charts` to `NAME.txt`. Add each new command, form of input and chart value;
-//!    `commands/README.md` describes the lines. The tests read them once the release's data are stored.
+//!    `command_lines.rs` describes the lines. The tests read them once the release's data are stored.
 //! 4. When those data are stored, delete the previous release's list, and name the release in VERSIONS.md.
 
 // Programs deny warnings, so a deprecation breaks them.

@@ -1,5 +1,11 @@
 //! Derives command lines from the commands and flags in the release's list. Each derived line must end like the plain
-//! line that it stands for: with the same exit code, output and error.
+//! line that it stands for: with the same exit code, output and error. The derived lines try the shortest abbreviation
+//! of every command, and repeat every flag: the last value must count.
+//!
+//! | first lines of the file | meaning |
+//! |---|---|
+//! | `unabbreviated: why, top` | These commands have no abbreviations. |
+//! | `ignoring arguments: kvorumctl defrag, …` | These commands ignore a further argument, also an empty one. |
 
 use std::collections::{BTreeMap, BTreeSet};
 

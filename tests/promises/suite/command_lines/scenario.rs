@@ -1,4 +1,25 @@
 //! Runs one scenario of a release's file: command lines in one folder, beside one member.
+//!
+//! A scenario begins with `== TITLE`, and has an empty folder and a member of its own, which `kvorumctl` calls.
+//!
+//! | step | meaning |
+//! |---|---|
+//! | `$ LINE` | Runs a command line, which may begin with variables. No shell reads it; single quotes make one word. |
+//! | `~ LINE` | Repeats a command line until it ends as expected. |
+//! | `& LINE` | Restarts the member with this line, and flags for the name `default`, the directory `data` and URLs. |
+//! | `> FILE` | Writes the indented lines below to a file. |
+//!
+//! The indented lines below a command line say what is expected:
+//!
+//! | line | meaning |
+//! |---|---|
+//! | `? 10 11` | The exit code is one of these. Without this line, it is 0. |
+//! | `\| TEXT` | These lines together are the standard output. `…` stands for any text. |
+//! | `+ PATH`, `- PATH` | The file exists afterwards, or does not exist. |
+//! | `! TEXT` | Standard error has this warning. The release itself need not have printed it. |
+//!
+//! Lines may contain `$FOLDER`, the member's `$URL` and `$PEER_URL`, an `$UNUSED_URL`, and `$SERVER`, the path of
+//! `kvorum`.
 
 use std::process::Command;
 
