@@ -10,6 +10,7 @@ const INTRODUCTION: &str = "\
 [`kvorumctl`](#kvorumctl) talks to a running cluster, like `etcdctl`.
 [`kvorumutl`](#kvorumutl) works on files, like `etcdutl`.
 Add `--help` to a command to see its full description, the meaning and default of each flag, and examples.
+`kvorumctl options` explains the flags that all its commands accept.
 [Differences from etcd](../differences.md#kvorumctl) lists where the tools behave differently from etcd's.
 ";
 
@@ -17,8 +18,7 @@ Add `--help` to a command to see its full description, the meaning and default o
 fn commands_reference_page() {
     let mut page = INTRODUCTION.to_owned();
     for root in [&crate::ctl::PROGRAM.root, &crate::utl::PROGRAM.root] {
-        page.push_str(&format!("\n## {0}\n\nEvery command of `{0}` accepts these flags:\n", root.name));
-        add_flags(&mut page, root.flags);
+        page.push_str(&format!("\n## {}\n\nEvery command accepts {}.\n", root.name, flag_names(root.flags)));
         page.push_str("\n| command | purpose | further flags |\n|---|---|---|\n");
         add_subcommands(&mut page, "", root, &[]);
     }
@@ -30,28 +30,18 @@ fn add_subcommands(page: &mut String, group_name: &str, group: &Command, group_f
     let Action::Group(commands) = group.action else { return };
     for command in commands {
         let name = format!("{group_name} {}", command.name);
-        let mut flags = [group_flags, command.flags].concat();
-        flags.sort_by_key(|flag| flag.name);
-
+        let flags = [group_flags, command.flags].concat();
         if matches!(command.action, Action::Group(_)) {
             add_subcommands(page, &name, command, &flags);
         } else {
             let usage = format!("{name} {}", command.operands);
-            let names: Vec<String> = flags.iter().map(|flag| format!("`--{}`", flag.name)).collect();
-            page.push_str(&row(&[&format!("`{}`", usage.trim()), command.about, &names.join(", ")]));
+            page.push_str(&row(&[&format!("`{}`", usage.trim()), command.about, &flag_names(&flags)]));
         }
     }
 }
 
-fn add_flags(page: &mut String, flags: &[Flag]) {
-    let mut flags = flags.to_vec();
-    flags.sort_by_key(|flag| flag.name);
-
-    page.push_str("\n| flag | default | meaning |\n|---|---|---|\n");
-    for flag in flags {
-        let short = flag.short.map_or(String::new(), |letter| format!("-{letter}, "));
-        let value = flag.value.map_or(String::new(), |kind| format!(" {kind}"));
-        let default = if flag.default.is_empty() { String::new() } else { format!("`{}`", flag.default) };
-        page.push_str(&row(&[&format!("`{short}--{}{value}`", flag.name), &default, flag.about]));
-    }
+fn flag_names(flags: &[Flag]) -> String {
+    let mut names: Vec<&str> = flags.iter().map(|flag| flag.name).collect();
+    names.sort_unstable();
+    names.iter().map(|name| format!("`--{name}`")).collect::<Vec<_>>().join(", ")
 }
