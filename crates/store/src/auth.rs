@@ -7,6 +7,7 @@
 mod change;
 mod grants;
 mod memory;
+mod merged_users;
 mod permissions;
 pub mod risks;
 
@@ -20,6 +21,7 @@ use kvorum_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnReq
 use kvorum_api::{EtcdError, LeaseId};
 
 use crate::lease::Leases;
+use merged_users::{MERGED_ROLES_MIN, MergedUsers};
 use permissions::{End, Intervals, Keys, Permissions, cover, furthest_end};
 use risks::Risks;
 
@@ -96,6 +98,7 @@ pub struct AuthState {
     roles: BTreeMap<Arc<str>, Arc<StoredRole>>,
     /// Has only the roles that are at risk. It is not replicated state.
     risks: BTreeMap<Arc<str>, Arc<Risks>>,
+    merged_users: MergedUsers,
     /// See [`Self::memory_bytes`].
     bytes: usize,
 }
@@ -114,12 +117,30 @@ struct StoredRole {
 }
 
 impl StoredRole {
-    fn intervals(&self, access: Access) -> &Intervals {
-        let permissions = self.permissions.get_or_init(|| Permissions::merge(self.record.key_permission.iter()));
-        match access {
+    fn permissions(&self) -> &Permissions {
+        self.permissions.get_or_init(|| Permissions::merge(self.record.key_permission.iter()))
+    }
+}
+
+/// The permissions of a user: either all of them merged, or the roles with these names.
+struct Rights<'a> {
+    merged: Option<Arc<Permissions>>,
+    names: &'a [String],
+    roles: &'a BTreeMap<Arc<str>, Arc<StoredRole>>,
+}
+
+impl Rights<'_> {
+    fn roles(&self) -> impl Iterator<Item = &Arc<StoredRole>> + Clone {
+        self.names.iter().filter_map(|name| self.roles.get(name.as_str()))
+    }
+
+    /// The sets of keys that together the user may access.
+    fn intervals(&self, access: Access) -> impl Iterator<Item = &Intervals> + Clone {
+        let all = self.merged.as_deref().into_iter().chain(self.roles().map(|role| role.permissions()));
+        all.map(move |permissions| match access {
             Access::Read => &permissions.read,
             Access::Write => &permissions.write,
-        }
+        })
     }
 }
 
@@ -224,14 +245,19 @@ impl AuthState {
         if !self.enabled {
             return true;
         }
-        let Some(user) = self.users.get(user) else { return false };
-        user.is_root || cover(self.intervals(user, access), Keys::new(key, range_end))
+        let Some(stored) = self.users.get(user) else { return false };
+        stored.is_root || cover(self.rights(user, stored).intervals(access), Keys::new(key, range_end))
     }
 
-    /// The keys that each role of the user may access.
-    fn intervals<'a>(&'a self, user: &'a User, access: Access) -> impl Iterator<Item = &'a Intervals> + Clone {
-        let roles = user.record.roles.iter().filter_map(|role| self.roles.get(role.as_str()));
-        roles.map(move |role| role.intervals(access))
+    fn rights<'a>(&'a self, name: &str, user: &'a User) -> Rights<'a> {
+        let separate = Rights { merged: None, names: &user.record.roles, roles: &self.roles };
+        if separate.names.len() < MERGED_ROLES_MIN {
+            return separate;
+        }
+        match self.merged_users.get(name, separate.roles().map(|role| &role.record)) {
+            Some(merged) => Rights { merged: Some(merged), names: &[], ..separate },
+            None => separate,
+        }
     }
 
     /// The keys of a role's permissions; `None` if there is no such role.
@@ -306,11 +332,11 @@ impl AuthState {
         }
 
         // One key stands for all keys of the lease in the same permitted interval.
+        let rights = self.users.get(caller.user).map(|user| self.rights(caller.user, user));
         let mut from = Some(&[][..]);
         while let Some(key) = from.and_then(|from| leases.first_key_from(id, from)) {
             self.check_keys(caller, access, key, &[])?;
-            let end = self.users.get(caller.user).and_then(|user| furthest_end(self.intervals(user, access), key));
-            from = end.and_then(End::key);
+            from = rights.as_ref().and_then(|rights| furthest_end(rights.intervals(access), key)).and_then(End::key);
         }
         Ok(())
     }
@@ -337,8 +363,35 @@ mod tests {
             ..Default::default()
         };
         let auth = AuthState::restored(true, 1, vec![user("a"), user("b")], vec![role]);
-        let [a, b] = ["a", "b"].map(|name| auth.intervals(&auth.users[name], Access::Read).next().expect("a role"));
+        let rights = ["a", "b"].map(|name| auth.rights(name, &auth.users[name]));
+        let [a, b] = rights.each_ref().map(|rights| rights.intervals(Access::Read).next().expect("a role"));
         assert!(std::ptr::eq(a, b));
+    }
+
+    #[test]
+    fn a_user_with_many_roles_takes_one_search_which_follows_every_change() {
+        let role = |name: &str, key: &str| {
+            let permission = authpb::Permission { key: key.to_owned().into(), ..Default::default() };
+            Role { name: name.to_owned().into(), key_permission: vec![permission] }
+        };
+        let bob = |roles: &[String]| authpb::User { name: "bob".into(), roles: roles.to_vec(), ..Default::default() };
+        let names = Vec::from_iter((0..100).map(|number| format!("{number:02}")));
+        let roles = names.iter().map(|name| role(name, name)).collect();
+        let mut auth = AuthState::restored(true, 1, vec![bob(&names)], roles);
+        let readable = |auth: &AuthState| {
+            ["00", "50", "99", "x"].map(|key| auth.permits("bob", Access::Read, key.as_bytes(), &[]))
+        };
+
+        assert_eq!(auth.rights("bob", &auth.users["bob"]).intervals(Access::Read).count(), 1);
+        assert_eq!(readable(&auth), [true, true, true, false]);
+        assert!(!auth.permits("bob", Access::Write, b"00", &[]));
+        auth.put_role(role("50", "x"), Risks::default());
+        assert_eq!(readable(&auth), [true, false, true, true]);
+        auth.put_user(bob(&names[1..]));
+        assert_eq!(readable(&auth), [false, false, true, true]);
+        let mut copy = auth.clone();
+        copy.put_role(role("99", "00"), Risks::default());
+        assert_eq!([readable(&auth), readable(&copy)], [[false, false, true, true], [true, false, false, true]]);
     }
 
     #[test]

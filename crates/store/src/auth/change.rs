@@ -15,6 +15,7 @@ use kvorum_api::etcdserverpb::{
 };
 
 use super::memory::{role_bytes, user_bytes};
+use super::merged_users::MergedUsers;
 use super::permissions::is_valid;
 use super::risks::Risks;
 use super::{AUTH_NAME_BYTES_MAX, AuthState, Caller, ROOT, Token, TokenChange, User, grants, has_no_password};
@@ -371,10 +372,12 @@ impl Writer {
 
 impl AuthState {
     fn remove_user(&mut self, name: &str) {
+        self.merged_users = MergedUsers::default();
         self.bytes -= self.users.remove(name).map_or(0, |user| user_bytes(&user.record));
     }
 
     fn remove_role(&mut self, name: &str) {
+        self.merged_users = MergedUsers::default();
         self.bytes -= self.roles.remove(name).map_or(0, |role| role_bytes(&role.record));
         self.risks.remove(name);
     }

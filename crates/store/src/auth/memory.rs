@@ -6,7 +6,7 @@ use kvorum_api::etcdserverpb::InternalRaftRequest;
 use super::AuthState;
 
 /// A user or role without its strings: the record, its allocations, and its part of a tree's node.
-const RECORD_BYTES: usize = 256;
+pub(super) const RECORD_BYTES: usize = 256;
 
 /// A role has each permission as it was granted, and as an interval for reading and another for writing.
 const PERMISSION_COPIES: usize = 3;

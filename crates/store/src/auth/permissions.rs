@@ -148,7 +148,7 @@ impl EndBytes<'_> {
     }
 }
 
-/// The merged permissions of a role.
+/// The merged permissions of a role, or of several.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Permissions {
     pub(super) read: Intervals,
