@@ -80,14 +80,12 @@ impl CacheKey {
     }
 }
 
-/// A cached reply. A caller may have it only after the cluster has admitted its token to the keys, in a request that
-/// was sent after the caller arrived.
+/// A cached reply. A caller may have it only after the cluster has [confirmed](crate::permission_checks) that it may.
+#[derive(Clone)]
 pub struct Cached {
     pub reply: Bytes,
     /// After this time the reply is too old.
     pub expires: Instant,
-    /// When the last such request was sent, without and with the need for a leader; locked while one is in progress.
-    pub admitted: [tokio::sync::Mutex<Instant>; 2],
 }
 
 /// When a request was sent: by the clock, and in the order of writes.
@@ -98,7 +96,7 @@ pub struct Asked {
 }
 
 struct Entry {
-    cached: Arc<Cached>,
+    cached: Cached,
     keys: Keys,
     /// Its place in `ranges`, if it has one.
     range: Option<NodeIndex>,
@@ -137,7 +135,7 @@ impl Cache {
     }
 
     /// The cached reply, unless it is too old at this time or the requested revision is known to be compacted.
-    pub fn find(&mut self, cache_key: &CacheKey, revision: i64, time: Instant) -> Option<Arc<Cached>> {
+    pub fn find(&mut self, cache_key: &CacheKey, revision: i64, time: Instant) -> Option<Cached> {
         let (cache_key, entry) = self.entries.get_key_value(cache_key)?;
         let cache_key = Arc::clone(cache_key);
         if (revision > 0 && revision < self.compacted_revision) || time > entry.cached.expires {
@@ -149,7 +147,7 @@ impl Cache {
         self.by_use.remove(&entry.used);
         entry.used = self.now;
         self.by_use.insert(self.now, cache_key);
-        Some(Arc::clone(&entry.cached))
+        Some(entry.cached.clone())
     }
 
     /// Stores the reply to a request that was sent at the time `asked`, unless one of its keys was written since.
@@ -167,11 +165,7 @@ impl Cache {
         }
         self.remove(&cache_key);
         // A piece of a larger buffer would keep all of it in memory.
-        let cached = Arc::new(Cached {
-            reply: Bytes::copy_from_slice(reply),
-            expires: time + CACHE_AGE_MAX,
-            admitted: [time.into(), time.into()],
-        });
+        let cached = Cached { reply: Bytes::copy_from_slice(reply), expires: time + CACHE_AGE_MAX };
         let cache_key = Arc::new(cache_key);
         let mut range = None;
         if is_current && keys.is_single() {

@@ -19,11 +19,12 @@ use prost::Message;
 use crate::cache::{Cache, CacheKey, Cached, Keys};
 use crate::grpc::Status;
 use crate::limits::{
-    CACHE_CHECK_WAIT_MAX, CACHE_INVALIDATED_KEYS_MAX, OWNER_PAUSE_MAX, OWNER_PAUSE_MIN, REWRITTEN_TXN_LEVELS_MAX,
-    TXN_LEVELS_MAX, TXN_PARTS_MAX,
+    CACHE_INVALIDATED_KEYS_MAX, OWNER_PAUSE_MAX, OWNER_PAUSE_MIN, REWRITTEN_TXN_LEVELS_MAX, TXN_LEVELS_MAX,
+    TXN_PARTS_MAX,
 };
 use crate::metrics::Metrics;
 use crate::ownership::{self, Guarded, Ownership};
+use crate::permission_checks::PermissionChecks;
 use crate::routes::KvMethod;
 use crate::upstream::Caller;
 
@@ -37,6 +38,7 @@ pub struct Kv {
     /// The prefix of all keys; may be empty.
     namespace: Bytes,
     cache: Mutex<Cache>,
+    checks: PermissionChecks,
     /// The highest revision that any read has returned, if reads must never return an older one
     /// (`--experimental-serializable-ordering`).
     highest_revision: Option<AtomicI64>,
@@ -48,7 +50,14 @@ pub struct Kv {
 impl Kv {
     pub fn new(namespace: Bytes, is_ordered: bool, ownership: Option<Ownership>, metrics: Arc<Metrics>) -> Self {
         let highest_revision = is_ordered.then(AtomicI64::default);
-        Self { namespace, cache: Mutex::new(Cache::default()), highest_revision, ownership, metrics }
+        Self {
+            namespace,
+            cache: Mutex::default(),
+            checks: PermissionChecks::default(),
+            highest_revision,
+            ownership,
+            metrics,
+        }
     }
 
     /// Answers one of the service's unary calls.
@@ -101,16 +110,17 @@ impl Kv {
         let cache_key = CacheKey::new(caller.token.as_ref(), &request);
         // With ordering, a cached reply would be older than others.
         if request.serializable && self.highest_revision.is_none() {
-            let arrived = Instant::now();
-            let cached = self.cache.lock().find(&cache_key, request.revision, arrived);
-            if let Some(cached) = cached {
-                let check = self.may_read(&cached, &request, connection, caller.require_leader, arrived);
+            let cached = self.cache.lock().find(&cache_key, request.revision, Instant::now());
+            if let Some(Cached { reply, expires }) = cached {
+                let mut keys = Keys { key: request.key.clone(), end: request.range_end.clone() };
+                if !self.namespace.is_empty() {
+                    self.enter(&mut keys.key, &mut keys.end)?;
+                }
                 // The reply ages while a stalled member does not answer.
-                if tokio::time::timeout_at(cached.expires.into(), check).await == Ok(true)
-                    && Instant::now() <= cached.expires
-                {
+                let check = tokio::time::timeout_at(expires.into(), self.checks.confirm(caller, keys, connection));
+                if check.await == Ok(true) && Instant::now() <= expires {
                     self.metrics.cache_hits.add(1);
-                    return Ok(cached.reply.clone());
+                    return Ok(reply);
                 }
             }
             self.metrics.cache_misses.add(1);
@@ -128,39 +138,6 @@ impl Kv {
         let reply = encode(&reply);
         self.cache.lock().add(cache_key, &unchanged, &reply, asked);
         Ok(reply)
-    }
-
-    /// Whether the cluster admits a caller who arrived at this time to a cached reply. Permissions and tokens change
-    /// without notice to the proxy, so it asks every time; callers who arrive during one check share the next.
-    async fn may_read(
-        &self,
-        cached: &Cached,
-        range: &RangeRequest,
-        connection: &Connection,
-        requires_leader: bool,
-        arrived: Instant,
-    ) -> bool {
-        let admitted = cached.admitted[usize::from(requires_leader)].lock();
-        let admitted = tokio::time::timeout(CACHE_CHECK_WAIT_MAX, admitted).await.ok();
-        if admitted.as_deref().is_some_and(|admitted| *admitted > arrived) {
-            return true;
-        }
-        let mut key = range.key.clone();
-        let mut range_end = range.range_end.clone();
-        if !self.namespace.is_empty() {
-            namespace::enter(&self.namespace, &mut key, &mut range_end);
-        }
-        // Members check the permissions for both branches of a transaction. This branch is not taken, so no key is
-        // read.
-        let range = RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() };
-        let failure = vec![RequestOp { request: Some(request_op::Request::RequestRange(range)) }];
-        let sent = Instant::now();
-        let is_admitted =
-            connection.forward(TXN, encode(&TxnRequest { failure, ..TxnRequest::default() })).await.is_ok();
-        if is_admitted && let Some(mut admitted) = admitted {
-            *admitted = sent;
-        }
-        is_admitted
     }
 
     /// Sends a range request, to several members if one is behind.
@@ -453,23 +430,6 @@ mod tests {
             let cache = Mutex::new(cache);
             drop(Invalidation { cache: &cache, written: &all_if_many(vec![Keys::new(b"b", b""); keys]) });
             assert_eq!(cache.lock().count(), left);
-        }
-    }
-
-    /// A member without a leader admits only the callers that require none. This one answers nobody.
-    #[tokio::test]
-    async fn a_caller_that_requires_a_leader_shares_no_check_with_others() {
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let config = kvorum_client::Config::new([silent.local_addr().expect("an address").to_string()]);
-        let connection = Connection::lazy(config).expect("a valid endpoint");
-        let kv = Kv::new(Bytes::new(), false, None, Arc::default());
-        let arrived = Instant::now();
-        let range = RangeRequest::default();
-        let checked = arrived + CACHE_CHECK_WAIT_MAX;
-        let cached = Cached { reply: Bytes::new(), expires: checked, admitted: [checked.into(), arrived.into()] };
-        for (requires_leader, is_shared) in [(false, true), (true, false)] {
-            let check = kv.may_read(&cached, &range, &connection, requires_leader, arrived);
-            assert_eq!(tokio::time::timeout(CACHE_CHECK_WAIT_MAX, check).await == Ok(true), is_shared);
         }
     }
 }

@@ -6,10 +6,10 @@
 //! - [`command`] parses a command line and starts one of the two; `ineffective` warns about flags that protect nothing.
 //! - [`gateway`] passes on TCP connections.
 //! - [`start`] starts the gRPC proxy, with its [`flags`]. Its clients arrive at a [`connection`] (over a [`socket`]),
-//!   and [`services`] passes each call to the handler that [`routes`] names: [`kv`] with its [`cache`] and
-//!   [`ownership`], [`watch`], [`lease`], [`cluster`], [`diagnostics`], or the members, through [`upstream`]. [`grpc`]
-//!   has what all calls have in common; [`unread`] and [`admission`] limit the memory for a client that does not
-//!   read.
+//!   and [`services`] passes each call to the handler that [`routes`] names: [`kv`] with its [`cache`],
+//!   [`permission_checks`] and [`ownership`], [`watch`], [`lease`], [`cluster`], [`diagnostics`], or the members,
+//!   through [`upstream`]. [`grpc`] has what all calls have in common; [`unread`] and [`admission`] limit the memory
+//!   for a client that does not read.
 //! - [`pages`] shows health and [`metrics`].
 //! - [`discovery`] finds the members, [`ports`] opens ports, [`limits`] has every limit.
 //!
@@ -33,6 +33,7 @@ pub mod limits;
 pub mod metrics;
 pub mod ownership;
 pub mod pages;
+pub mod permission_checks;
 pub mod ports;
 pub mod routes;
 pub mod services;

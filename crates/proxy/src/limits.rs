@@ -97,9 +97,9 @@ pub const CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// How long after its request a cached reply is used. A write that does not pass the proxy is noticed after this time.
 pub const CACHE_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// How long a caller waits to share the permission check for a cached reply with others. Then it asks the cluster
-/// itself.
-pub const CACHE_CHECK_WAIT_MAX: Duration = Duration::from_millis(100);
+/// How many cached replies share one check of permissions, which is a transaction. Members accept 128 operations by
+/// default; if they refuse a check, the replies are read again.
+pub const CACHE_CHECK_RANGES_MAX: usize = 64;
 
 /// Writes that the cache remembers, to detect replies that are older than a write. While a read takes longer than this
 /// many writes, its reply is not cached.
