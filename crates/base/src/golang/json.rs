@@ -1,10 +1,14 @@
 //! JSON as Go's `encoding/json` writes it: fields in the order they are added, zero values omitted, bytes in base64,
 //! HTML characters escaped.
 
+use core::fmt::NumBuffer;
 use std::fmt::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+
+/// Room for a key with its revisions and a short value, so that most objects need one allocation.
+const USUAL_OBJECT_BYTES: usize = 128;
 
 /// Builder for a JSON object. Zero and empty values are omitted unless the method's name begins with `always_`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,13 +22,19 @@ impl Object {
 
     /// Adds a field whose value is already JSON text.
     #[must_use]
-    pub fn raw(mut self, name: &str, json: &str) -> Self {
-        if !self.0.is_empty() {
+    pub fn raw(self, name: &str, json: &str) -> Self {
+        self.field(name, |text| text.push_str(json))
+    }
+
+    fn field(mut self, name: &str, push_value: impl FnOnce(&mut String)) -> Self {
+        if self.0.is_empty() {
+            self.0.reserve(USUAL_OBJECT_BYTES);
+        } else {
             self.0.push(',');
         }
         push_string(&mut self.0, name, true);
         self.0.push(':');
-        self.0.push_str(json);
+        push_value(&mut self.0);
         self
     }
 
@@ -32,13 +42,13 @@ impl Object {
     pub fn number(self, name: &str, value: impl Into<i128>) -> Self {
         match value.into() {
             0 => self,
-            value => self.raw(name, &value.to_string()),
+            value => self.always_number(name, value),
         }
     }
 
     #[must_use]
     pub fn always_number(self, name: &str, value: impl Into<i128>) -> Self {
-        self.raw(name, &value.into().to_string())
+        self.raw(name, value.into().format_into(&mut NumBuffer::new()))
     }
 
     #[must_use]
@@ -58,12 +68,12 @@ impl Object {
 
     #[must_use]
     pub fn always_text(self, name: &str, value: &str) -> Self {
-        self.raw(name, &text(value))
+        self.field(name, |text| push_string(text, value, true))
     }
 
     #[must_use]
     pub fn bytes(self, name: &str, value: &[u8]) -> Self {
-        if value.is_empty() { self } else { self.raw(name, &bytes(value)) }
+        if value.is_empty() { self } else { self.field(name, |text| push_bytes(text, value)) }
     }
 
     #[must_use]
@@ -76,8 +86,8 @@ impl Object {
 
     #[must_use]
     pub fn list(self, name: &str, items: impl IntoIterator<Item = String>) -> Self {
-        let list = list(items);
-        if list == "[]" { self } else { self.raw(name, &list) }
+        let mut items = items.into_iter().peekable();
+        if items.peek().is_none() { self } else { self.field(name, |text| push_list(text, items)) }
     }
 
     /// Adds the fields of another object, as Go does for an embedded struct.
@@ -95,14 +105,28 @@ impl Object {
     }
 
     #[must_use]
-    pub fn finish(&self) -> String {
-        format!("{{{}}}", self.0)
+    pub fn finish(mut self) -> String {
+        self.0.insert(0, '{');
+        self.0 + "}"
     }
 }
 
 #[must_use]
 pub fn list(items: impl IntoIterator<Item = String>) -> String {
-    format!("[{}]", items.into_iter().collect::<Vec<_>>().join(","))
+    let mut text = String::new();
+    push_list(&mut text, items);
+    text
+}
+
+fn push_list(text: &mut String, items: impl IntoIterator<Item = String>) {
+    text.push('[');
+    for (position, item) in items.into_iter().enumerate() {
+        if position > 0 {
+            text.push(',');
+        }
+        text.push_str(&item);
+    }
+    text.push(']');
 }
 
 /// Formats a JSON string.
@@ -116,13 +140,24 @@ pub fn text(value: &str) -> String {
 /// Formats bytes as a base64 string.
 #[must_use]
 pub fn bytes(value: &[u8]) -> String {
-    format!("\"{}\"", STANDARD.encode(value))
+    let mut text = String::new();
+    push_bytes(&mut text, value);
+    text
+}
+
+fn push_bytes(text: &mut String, value: &[u8]) {
+    text.push('"');
+    STANDARD.encode_string(value, text);
+    text.push('"');
 }
 
 /// Appends a string. `encoding/json` escapes what could be markup, `protojson` does not.
 pub fn push_string(text: &mut String, value: &str, escapes_markup: bool) {
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+    let (plain, rest) = value.split_at(value.bytes().take_while(is_plain).count());
     text.push('"');
-    for character in value.chars() {
+    text.push_str(plain);
+    for character in rest.chars() {
         match character {
             '\x08' => text.push_str("\\b"),
             '\x0c' => text.push_str("\\f"),
@@ -184,7 +219,7 @@ mod tests {
             .truth("no", false)
             .object("inner", Some(inner.clone()))
             .list("nothing", [])
-            .list("two", [inner.finish(), text("t")])
+            .list("two", [inner.clone().finish(), text("t")])
             .embed(Some(inner));
         let expected = r#"{"none":0,"big":18446744073709551615,"markup":"\u003ca\u0026b\u003e\u2028\"\\\n\u0001\b","#
             .to_owned()
