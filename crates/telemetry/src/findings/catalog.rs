@@ -31,8 +31,8 @@ const OF_DELAYS: &[Cause] = &[LeaderChanges, FailingRequests, LaggingMember];
 const OF_LOAD: &[Cause] = &[BusyProcessor, HotPrefix];
 const OF_LONG_WRITES: &[Cause] = &[BusyProcessor, HotPrefix, LaggingMember];
 
-const RENEW: &str =
-    "Renew the certificate (`kvorumutl certs renew`, if that made it) and replace the file. No restart is needed.";
+const RENEW: &str = "Renew the certificate (`kvorumutl certs renew`, if that made it) and replace the file. No \
+    restart is needed. A member of `kvorum init` or `kvorum join` renews its own, and logs why it cannot.";
 const COMPARE_DATA: &str = "Save a snapshot of each member (`kvorumctl snapshot save --own-copy`), and \
     compare them with `kvorumctl endpoint hashkv --cluster`.";
 
