@@ -45,8 +45,9 @@ fn bench(command: &str, arguments: &[&str]) -> Result<Command, String> {
     bench.arg(command).args(arguments);
     if !arguments.contains(&"--kvorum") {
         build("kvorum-server")?;
-        // The case `restore` needs kvorumutl.
-        if !arguments.contains(&"--only") || arguments.iter().any(|argument| argument.contains("restore")) {
+        // The case `restore` and `--width` need the tools.
+        let needs_tools = |argument: &&str| argument.contains("restore") || *argument == "--width";
+        if !arguments.contains(&"--only") || arguments.iter().any(needs_tools) {
             build("kvorum-ctl")?;
         }
         bench.arg("--kvorum").arg(target.join("release/kvorum"));

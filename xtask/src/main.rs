@@ -49,6 +49,8 @@ commands:
                    the same on slow disks and networks; by default with a steady load at each of three members
   compare --etcd PATH --search N [--seed S] [--kvorum PATH] [--keys N]
                    try N random combinations of data and requests, and print those that cost too much
+  compare --etcd PATH --width [--seed S] [--only PART,...] [--kvorum PATH]
+                   compare the CPU time of each feature with etcd's at two sizes of input, worst ratio first
   compare (--before PATH | --with archive,audit,traces,console,scrub) [the same options]
                    measure what a change or a feature costs, with margins of error; use many short runs
   compare-clients --etcd PATH [--kvorum PATH] [--client NAME=PATH] [--only CASE,...] [--seconds N] [--runs N]

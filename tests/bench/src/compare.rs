@@ -17,6 +17,7 @@ use crate::search::{self, Search};
 use crate::server::Program;
 use crate::start_line::StartLine;
 use crate::trial::Trial;
+use crate::width;
 
 const SECONDS_DEFAULT: f64 = 5.0;
 const RUNS_DEFAULT: usize = 3;
@@ -42,6 +43,8 @@ pub struct Options {
     memory_search: Option<usize>,
     /// Beside how many floods a quiet client is compared, in place of the cases.
     floods: Option<usize>,
+    /// The parts whose features are compared, in place of the cases.
+    width: Option<Vec<width::Part>>,
     seed: u64,
 }
 
@@ -60,6 +63,9 @@ pub fn run(arguments: &[String]) -> Result<(), String> {
     if let Some(floods) = options.floods {
         let (etcd, kvorum) = (&options.programs[0].path, &options.programs[1].path);
         return search::memory::floods::run(etcd, kvorum, options.seed, floods);
+    }
+    if let Some(parts) = &options.width {
+        return width::run(&options.programs[0], &options.programs[1], &options.folder, options.seed, parts);
     }
 
     println!("{}", describe(&options));
@@ -175,13 +181,14 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
     let mut search = None;
     let mut memory_search = None;
     let mut floods = None;
+    let mut is_width = false;
     let mut seed = 1;
     let mut before = None;
     let mut extras = Extras::default();
     let mut together = false;
     let mut others_percent_max = f64::INFINITY;
     let mut folder = PathBuf::from("target/bench");
-    let mut cases = None;
+    let mut only = None;
     let mut profile = Profile::LOCAL;
     let mut sync_time = None;
     let mut rest = arguments.iter();
@@ -193,7 +200,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
             "--before" => before = Some(PathBuf::from(value()?)),
             "--with" => extras = Extras::parse(value()?)?,
             "--dir" => folder = PathBuf::from(value()?),
-            "--only" => cases = Some(select(value()?)?),
+            "--only" => only = Some(value()?.as_str()),
             "--profile" => profile = Profile::named(value()?)?,
             "--sync-ms" => sync_time = Some(Duration::from_millis(number(flag, value()?)?)),
             "--seconds" => seconds = number(flag, value()?)?,
@@ -204,6 +211,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
             "--floods" => floods = Some(number(flag, value()?)?),
             "--seed" => seed = number(flag, value()?)?,
             "--others-max" => others_percent_max = number(flag, value()?)?,
+            "--width" => is_width = true,
             "--together" => together = true,
             "--no-floor" => floor = false,
             "--markdown" => markdown = true,
@@ -211,8 +219,8 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
         }
     }
     let keys = keys.unwrap_or(if search.is_some() { search::REVISIONS_DEFAULT } else { KEYS_DEFAULT });
-    if search.or(floods).is_some() && etcd.is_none() {
-        return Err("--search and --floods need --etcd PATH".to_owned());
+    if (is_width || search.or(floods).is_some()) && etcd.is_none() {
+        return Err("--search, --floods and --width need --etcd PATH".to_owned());
     }
     if runs == 0 || keys == 0 || !(seconds > 0.0 && seconds.is_finite()) {
         return Err("--runs, --keys and --seconds must be above 0".to_owned());
@@ -230,7 +238,8 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
     profile.sync_time = sync_time.map_or(profile.sync_time, SyncTime::Fixed);
     programs.iter_mut().for_each(|program| program.profile = profile);
     let usual_cases = if profile == Profile::LOCAL { cases::ALL } else { &[cases::cluster_steady::CASE] };
-    let cases = cases.unwrap_or_else(|| usual_cases.iter().collect());
+    let width = is_width.then(|| width::select(only)).transpose()?;
+    let cases = only.filter(|_| !is_width).map_or_else(|| Ok(usual_cases.iter().collect()), select)?;
     if floor && with_etcd {
         let path = std::env::current_exe().map_err(|error| error.to_string())?;
         programs.push(Program { floor: true, arguments: vec!["floor".to_owned()], ..Program::new("floor", path) });
@@ -250,6 +259,7 @@ pub fn parse(arguments: &[String]) -> Result<Options, String> {
         search,
         memory_search,
         floods,
+        width,
         seed,
     })
 }
@@ -285,9 +295,17 @@ mod tests {
             "--etcd a --kvorum b --runs 0",
             "--etcd",
             "--kvorum b --search 9",
+            "--kvorum b --width",
+            "--etcd a --kvorum b --width --only txn",
         ] {
             assert!(parse_line(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn with_width_only_selects_parts() {
+        let parts = parse_line("--etcd a --kvorum b --only json,reads --width").expect("valid").width.expect("parts");
+        assert_eq!(parts.iter().map(|part| part.0).collect::<Vec<_>>(), ["json", "reads"]);
     }
 
     #[test]

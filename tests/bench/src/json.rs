@@ -31,7 +31,7 @@ impl JsonClient {
         self.send(Method::GET, path, Bytes::new()).await.map(Collected::to_bytes)
     }
 
-    async fn send(&mut self, method: Method, path: &str, body: Bytes) -> Result<Collected<Bytes>, String> {
+    pub async fn send(&mut self, method: Method, path: &str, body: Bytes) -> Result<Collected<Bytes>, String> {
         let failed = |error: hyper::Error| format!("{path}: {error}");
         let request = Request::builder().method(method).uri(path);
         let request = request.header("host", "localhost").header("content-type", "application/json");

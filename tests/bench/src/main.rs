@@ -41,6 +41,7 @@ mod streams;
 mod tls;
 mod trial;
 mod watching;
+mod width;
 mod wire;
 
 use std::process::ExitCode;
@@ -76,7 +77,10 @@ options of compare:
   --memory-search N in place of the cases, try N mixes of loads on members in small control groups, five for each seed.
                     With --etcd, the error of a load counts only if etcd serves that load in the same memory
   --floods N        in place of the cases, compare the latency of a quiet client with etcd's beside N random floods
-  --seed S          the seed of the search's first 25 combinations (default 1); each further 25 have the next seed
+  --width           in place of the cases, compare the CPU time of each feature with etcd's, on a small and a ten times
+                    larger input. The tools must be beside their servers. --only takes parts: reads, writes, watches,
+                    leases, locks, auth, connections, maintenance, json, proxies, kvorumctl, kvorumutl, archive
+  --seed S          the seed of the inputs (default 1). In a search, each further 25 combinations have the next seed
 
 options of compare-clients: --only, --seconds (default 3), --runs, --dir, --markdown";
 
