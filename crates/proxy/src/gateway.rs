@@ -16,14 +16,15 @@ use kvorum_base::golang::{duration_text, io_error_text};
 use kvorum_net::listener::set_client_options;
 use kvorum_net::lookup;
 use parking_lot::Mutex;
-use tokio::io::copy_bidirectional;
+use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore};
 
 use self::probe::{Health, probe};
 use crate::discovery::Server;
 use crate::limits::{
-    GATEWAY_DIAL_TIME, GATEWAY_PROBE_INTERVAL, GATEWAY_ROUNDS_BEFORE_MOVE, GATEWAY_UNKNOWN_PROBE_INTERVAL,
+    GATEWAY_DIAL_TIME, GATEWAY_PROBE_INTERVAL, GATEWAY_REQUEST_BUFFER_BYTES, GATEWAY_RESPONSE_BUFFER_BYTES,
+    GATEWAY_ROUNDS_BEFORE_MOVE, GATEWAY_UNKNOWN_PROBE_INTERVAL,
 };
 use crate::ports::accept;
 
@@ -138,7 +139,10 @@ impl Gateway {
         }
 
         // The error says that one side broke the connection, which ends both.
-        drop(copy_bidirectional(client, member).await);
+        drop(
+            copy_bidirectional_with_sizes(client, member, GATEWAY_REQUEST_BUFFER_BYTES, GATEWAY_RESPONSE_BUFFER_BYTES)
+                .await,
+        );
     }
 
     /// The next active endpoint of the best health, and then of the best priority. Among those with weights, the

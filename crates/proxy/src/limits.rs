@@ -14,6 +14,11 @@ pub const PAGE_HEAD_TIME: Duration = Duration::from_secs(30);
 /// Longest time that `gateway start` tries to reach one endpoint. The system alone would try for two minutes.
 pub const GATEWAY_DIAL_TIME: Duration = Duration::from_secs(10);
 
+/// The buffers of a connection through `gateway start`. Each filling takes two system calls, and responses are often
+/// large.
+pub const GATEWAY_REQUEST_BUFFER_BYTES: usize = 8 * 1024;
+pub const GATEWAY_RESPONSE_BUFFER_BYTES: usize = 64 * 1024;
+
 /// The pause between two rounds in which `gateway start` probes its endpoints.
 pub const GATEWAY_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
