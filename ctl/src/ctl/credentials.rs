@@ -3,6 +3,7 @@
 use std::os::unix::fs::DirBuilderExt as _;
 
 use kvorum_api::authpb::permission::Type;
+use kvorum_api::ranges::prefix_end;
 use kvorum_authority::folder::{self, Folder, FolderError};
 use kvorum_authority::issuing::{AUTHORITY_VALIDITY, Subject, new_key};
 use kvorum_authority::keyring::Keyring;
@@ -141,17 +142,23 @@ async fn add_user(client: &Client, parsed: &Parsed, name: &str) -> Result<String
     }
 
     // A role that was made for somebody else could give the application more than its prefix.
+    if let Some(other) = roles.iter().find(|role| *role != name) {
+        let text = format!("the user {name} has the role {}, which its credentials would get too", printable(other));
+        return Err(Failure::new(EXIT_ERROR, text).with_detail("Choose another name."));
+    }
     let prefix = if parsed.is_given(&PREFIX) { parsed.value(&PREFIX).to_owned() } else { format!("{name}/") };
     let earlier = unless(EtcdError::RoleNotFound, auth.role(name).await)?.map(|role| role.perm).unwrap_or_default();
-    let is_foreign = !roles.iter().any(|role| role == name) && earlier.iter().any(|one| one.key != prefix.as_bytes());
-    if is_foreign || name == kvorum_store::auth::ROOT {
+    let end = prefix_end(prefix.as_bytes());
+    let (same, others): (Vec<_>, Vec<_>) =
+        earlier.iter().partition(|one| one.key == prefix.as_bytes() && one.range_end == end);
+    if (roles.is_empty() && !others.is_empty()) || name == kvorum_store::auth::ROOT {
         let text = format!("the role {name} exists, and allows other keys than {}", quote(&prefix));
         return Err(Failure::new(EXIT_ERROR, text).with_detail("Choose another name."));
     }
 
     // A second grant for the same keys would change the rights of the application that runs.
     let wanted = if parsed.is_set(&READ_ONLY) { Type::Read } else { Type::Readwrite };
-    if earlier.iter().any(|one| one.key == prefix.as_bytes() && one.perm_type() != wanted) {
+    if same.iter().any(|one| one.perm_type() != wanted) {
         let text = format!("the user {name} has other rights on {}, which all its credentials share", quote(&prefix));
         return Err(Failure::new(EXIT_ERROR, text).with_detail("Choose another name, and give --prefix."));
     }
@@ -164,8 +171,8 @@ async fn add_user(client: &Client, parsed: &Parsed, name: &str) -> Result<String
     auth.grant_permission(name, permission.prefix()).await?;
     unless(EtcdError::UserAlreadyExist, auth.add_user_without_password(name).await)?;
     auth.grant_role(name, name).await?;
-    let besides = if earlier.iter().any(|one| one.key != prefix.as_bytes()) || roles.len() > 1 { " also" } else { "" };
-    Ok(format!("The user {name} may{besides} {verb} the keys that begin with {}.", quote(&prefix)))
+    let besides = if others.is_empty() { "" } else { ", and keeps its earlier permissions" };
+    Ok(format!("The user {name} may {verb} the keys that begin with {}{besides}.", quote(&prefix)))
 }
 
 /// `None` for the error `expected`.

@@ -49,6 +49,13 @@ fn one_command_gives_an_application_its_prefix_until_its_certificate_is_revoked(
     m1.ctl("role add wide").check(0, &[]);
     m1.ctl("role grant-permission wide readwrite / --prefix").check(0, &[]);
     m1.ctl("credentials add wide").check(1, &["allows other keys"]);
+    m1.ctl("role add web").check(0, &[]);
+    m1.ctl("role grant-permission web readwrite web/ --from-key").check(0, &[]);
+    m1.ctl("credentials add web").check(1, &["allows other keys"]);
+    m1.ctl("user add ops --no-password").check(0, &[]);
+    m1.ctl("user grant-role ops root").check(0, &[]);
+    m1.ctl("credentials add ops --read-only --prefix=public/").check(1, &["has the role root"]);
+    m1.ctl("credentials add report --prefix=news/ --read-only --out=news").check(0, &["its earlier permissions"]);
 
     m1.ctl("credentials add shop --out=next").check(0, &["keeps its roles: shop"]);
     let id = added.output.split(' ').nth(1).expect("the id follows the first word");
