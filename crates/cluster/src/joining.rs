@@ -28,7 +28,7 @@ pub struct Joiner {
     pub peer_url: String,
     /// The name, id or host of a dead member whose place the joiner takes.
     pub replaces: Option<String>,
-    /// Asks only whether the join would be possible. A member at the joiner's own URL may still run.
+    /// Asks only whether the join would be possible.
     pub is_trial: bool,
 }
 
@@ -62,8 +62,8 @@ pub enum Obstacle {
     Loopback,
     #[error("{0} is still connected to the cluster; only a member that is down can be replaced")]
     Running(Member),
-    #[error("the cluster has no quorum without {0}, so that member cannot be replaced. Join another machine first")]
-    Needed(Member),
+    #[error("{0} still runs on this machine, and its vote may be needed. To replace it all the same, stop it first")]
+    RunsHere(Member),
     #[error(
         "the join could cost the quorum, because {0} is down. Start that member. If it is lost, add --replace {id}",
         id = to_hex(.0.id)
@@ -107,23 +107,22 @@ pub fn next_step(cluster_id: u64, joiner: &Joiner, survey: &Survey) -> Result<St
         if !is_named(member) && !(is_here(member) && (is_namesake(member) || member.name.is_empty())) {
             return Err(Obstacle::Taken(member.clone()));
         }
-        let mut standings = survey.of_cluster(cluster_id).filter_map(|witness| witness.standing.as_ref());
-        let runs = standings.any(|standing| standing.member_id == member.id || standing.connected.contains(&member.id));
-        if runs && !(joiner.is_trial && is_here(member)) {
+        let standings = || survey.of_cluster(cluster_id).filter_map(|witness| witness.standing.as_ref());
+        let has_answered = standings().any(|standing| standing.member_id == member.id);
+        if has_answered && is_here(member) {
+            return Err(Obstacle::RunsHere(member.clone()));
+        }
+        if has_answered || standings().any(|standing| standing.connected.contains(&member.id)) {
             return Err(Obstacle::Running(member.clone()));
         }
     }
 
     // The remaining voters must commit the removals, and keep the quorum if the joiner fails after its promotion.
-    let (staying, removed): (Vec<&Member>, Vec<&Member>) = cluster.voters().partition(|one| !leaving.contains(one));
-    let is_healthy = |voter: &&&Member| survey.healthy_voters(cluster).any(|healthy| healthy.id == voter.id);
-    let (healthy, down): (Vec<&&Member>, Vec<&&Member>) = staying.iter().partition(is_healthy);
-    let quorum = majority(cluster.voters().count());
-    let needed = healthy_voters_for_join(staying.len()).max(quorum);
-    match (down.first(), removed.first()) {
-        (Some(&&voter), _) if healthy.len() < needed => return Err(Obstacle::VoterDown(voter.clone())),
-        (None, Some(&voter)) if healthy.len() < needed => return Err(Obstacle::Needed(voter.clone())),
-        _ => {}
+    let staying: Vec<&Member> = cluster.voters().filter(|voter| !leaving.contains(voter)).collect();
+    let is_healthy = |voter: &&Member| survey.healthy_voters(cluster).any(|healthy| healthy.id == voter.id);
+    let (healthy, down): (Vec<&Member>, Vec<&Member>) = staying.iter().copied().partition(is_healthy);
+    if healthy.len() < healthy_voters_for_join(staying.len()).max(majority(cluster.voters().count())) {
+        return Err(down.first().map_or(Obstacle::NoQuorum, |&voter| Obstacle::VoterDown(voter.clone())));
     }
 
     // The learner comes first if its URL is free. It shows a repeated join that `--replace` was no slip.

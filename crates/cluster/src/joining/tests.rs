@@ -71,12 +71,12 @@ fn no_join_begins_that_could_cost_the_quorum() {
     let on_loopback = Joiner { peer_url: "https://127.0.0.1:2380".to_owned(), ..joiner("m4", 4, None) };
     assert_eq!(step(&members, &[1, 2, 3], &on_loopback), Err(Obstacle::Loopback));
 
-    // The trial of `--reset` on a running member must count that member as down.
+    // `--reset` stops the member after its trial. Two trials at once could each count on the other member.
     let reset = Joiner { is_trial: true, ..joiner("m1", 1, None) };
-    assert_eq!(step(&members, &[1, 2, 3], &reset), Ok(Step::Remove(MemberId(1))));
-    assert_eq!(step(&members, &[1, 2], &reset), Err(Obstacle::VoterDown(voter(3))));
-    assert_eq!(step(&members[..2], &[1, 2], &reset), Err(Obstacle::Needed(voter(1))));
-    assert_eq!(step(&members[..1], &[1], &reset), Err(Obstacle::Needed(voter(1))));
+    for size in 1..=3 {
+        assert_eq!(step(&members[..size], &[1, 2, 3][..size], &reset), Err(Obstacle::RunsHere(voter(1))));
+    }
+    assert_eq!(step(&members, &[2, 3], &reset), Ok(Step::Remove(MemberId(1))));
 }
 
 #[test]
