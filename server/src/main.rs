@@ -105,7 +105,7 @@ fn run_command() -> ExitCode {
             huge_pages::allow();
             return run_proxy(&arguments);
         }
-        Some((first, _)) if let Some(code) = setup::run(first) => return code,
+        _ if let Some(code) = setup::run(&arguments) => return code,
         _ => {}
     }
     let Some(stop_requests) = catch_signals(signals::START_WAIT_MAX) else { return ExitCode::FAILURE };

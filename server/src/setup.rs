@@ -15,6 +15,7 @@ mod settings;
 use std::os::unix::ffi::OsStringExt as _;
 use std::process::ExitCode;
 
+use kvorum_authority::token::Token;
 use kvorum_base::flags::{self, Flag, HELP, Parsed, Word};
 
 const NAME: Flag = Flag::text("name", "name of this member; without it, the host name");
@@ -32,17 +33,21 @@ struct Command {
     run: fn(&Parsed) -> anyhow::Result<()>,
 }
 
-/// Runs the command with this name on the rest of the command line. `None` if there is no such command.
-pub fn run(name: &str) -> Option<ExitCode> {
-    let command = match name {
+/// Runs the command that the arguments begin with. `None` if they are for the server.
+pub fn run(arguments: &[String]) -> Option<ExitCode> {
+    let name = arguments.first()?;
+    let command = match name.as_str() {
         "init" => init::COMMAND,
         "join" => join::COMMAND,
-        _ => return None,
+        _ => return arguments.iter().any(|argument| is_token(argument)).then(refuse_misplaced_token),
     };
     let words: Vec<Word> = std::env::args_os().skip(2).map(|word| word.into_vec().into()).collect();
     let outcome = match flags::parse(&command.flags.iter().collect::<Vec<_>>(), &words) {
         Ok(parsed) if parsed.is_set(&HELP) => {
             return Some(crate::print(&format!("{}\nFlags:\n{}", command.help, flags::usage_of_flags(command.flags))));
+        }
+        Ok(parsed) if command.flags.iter().any(|flag| is_token(parsed.value(flag))) => {
+            return Some(refuse_misplaced_token());
         }
         Ok(parsed) => (command.run)(&parsed),
         Err(error) => {
@@ -57,4 +62,14 @@ pub fn run(name: &str) -> Option<ExitCode> {
         },
         |()| ExitCode::SUCCESS,
     ))
+}
+
+fn is_token(text: &str) -> bool {
+    Token::find_in(text).is_ok()
+}
+
+/// Any other error would quote the token, and the server's go to its log.
+fn refuse_misplaced_token() -> ExitCode {
+    eprintln!("Error: a join token belongs right after the command, as in `kvorum join TOKEN`");
+    ExitCode::from(2)
 }

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::Path;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use kvorum_authority::folder::{self, Folder, MemberCertificate};
 use kvorum_authority::issuing::{DAY, Subject};
 use kvorum_authority::keyring::Keyring;
@@ -15,7 +15,7 @@ use kvorum_config::SavedFiles;
 use kvorum_disk::directory::{MemberPaths, aside};
 use kvorum_disk::{Marker, MemberFiles, RealFileSystem};
 use kvorum_member::integrity::unix_seconds;
-use kvorum_net::certs_dir::default_of_tools;
+use kvorum_net::certs_dir::{CertsDir, default_of_tools};
 
 use super::identity::Identity;
 use super::settings;
@@ -104,11 +104,16 @@ impl Drop for Staged {
 }
 
 /// Lets `kvorumctl` find this member's credentials for root. The member works without that, so a failure only warns.
-pub fn link_for_tools(files: &SavedFiles) {
+/// Only the machine's service takes the link from another member, which scheduled backups may rely on.
+pub fn link_for_tools(files: &SavedFiles, is_service: bool) {
     let link = || {
         let link = default_of_tools().context("there is no home directory")?.path().to_owned();
         fs::create_dir_all(link.parent().expect("the link is in a folder"))?;
         if link.is_symlink() {
+            let other = fs::canonicalize(&link).ok().filter(|other| CertsDir::new(other).keyring().exists());
+            if let Some(other) = other.filter(|_| !is_service) {
+                ensure!(other == fs::canonicalize(files.certs.path())?, "by itself it uses {}", other.display());
+            }
             fs::remove_file(&link)?;
         }
         symlink(std::path::absolute(files.certs.path())?, &link).with_context(|| link.display().to_string())

@@ -9,13 +9,14 @@ use anyhow::{Context as _, bail, ensure};
 use kvorum_authority::folder::{self, Folder};
 use kvorum_authority::issuing::{random, unix_seconds};
 use kvorum_authority::keyring::{Keyring, SAFE_CHANGES_MAX};
-use kvorum_authority::records::Record;
+use kvorum_authority::records::{Record, Records};
 use kvorum_authority::token::{self, Token};
 use kvorum_base::flags::{Flag, Parsed};
 use kvorum_base::golang::printable;
 use kvorum_base::ids::bytes_to_hex;
 use kvorum_base::urls::Url;
 use kvorum_config::SavedFiles;
+use kvorum_disk::directory::MemberPaths;
 use kvorum_net::certs_dir::CertsDir;
 
 use super::address::Address;
@@ -91,9 +92,15 @@ fn run(parsed: &Parsed) -> anyhow::Result<()> {
         // The tool's advice is for clusters that are configured by flags.
         runner::run(tool.stdout(Stdio::null()).arg("--data-dir").arg(&staged.0.data_dir).args(arguments))
             .context("nothing was changed")?;
+        ensure!(
+            MemberPaths::new(&staged.0.data_dir, None).wal.exists(),
+            "with the flags after --, kvorumutl has written no whole data directory, so nothing was changed"
+        );
     }
     let certs = staged.write(files, &identity, &keyring, Some(&cluster_token))?;
     certs.write_pending_records(&records)?;
+    // A further restore finds the revocations only in this list, also if the member has never run.
+    certs.write_trust(&keyring, &Records(records))?;
     if restore.is_some() {
         folder::write(&certs.0.initial_cluster(), members)?;
     }
@@ -136,6 +143,13 @@ fn authority_after(parsed: &Parsed, files: &SavedFiles, own: &Address) -> anyhow
     let former = Folder(if is_given { CertsDir::new(parsed.value(&AUTHORITY)) } else { files.certs.clone() });
     let Some(keyring) = former.keyring()? else {
         ensure!(!is_given, "--authority: {} is missing", former.0.keyring().display());
+        ensure!(
+            files.certs.path().exists() || !files.settings.exists(),
+            "{} is missing. If an interrupted command has moved it to a folder before-repair-TIME, name it with \
+             --authority. To make a new authority instead, move {} away",
+            files.certs.path().display(),
+            files.settings.display()
+        );
         eprintln!("The cluster gets a new authority, so give each application new credentials.");
         return Ok((Keyring::new()?, Vec::new()));
     };

@@ -68,9 +68,16 @@ fn run(parsed: &Parsed) -> anyhow::Result<()> {
     let certs = Folder(files.certs.clone());
     let is_member =
         has_data(files) && certs.keyring().is_ok_and(|own| own.is_some_and(|own| own.fingerprint() == token.authority));
+    let mut replaced = parsed.is_given(&REPLACE).then(|| printable(parsed.value(&REPLACE)));
     match (is_member, parsed.is_set(&RESET)) {
         // The cluster is not asked, because its quorum may need this very member.
-        (true, reset) if !reset || certs.is_joining_with(&token)? => Identity::check_unchanged(parsed, files)?,
+        (true, _) if certs.is_joining_with(&token)? => Identity::check_unchanged(parsed, files)?,
+        (true, false) => {
+            Identity::check_unchanged(parsed, files)?;
+            if let Some(other) = replaced.take() {
+                eprintln!("Warning: this machine is a member already, so it does not replace {other} now.");
+            }
+        }
         (true, _) => enroll(parsed, &token, &runner)
             .context("without --reset, this machine continues as the member that it is")?,
         (false, false) if has_data(files) => bail!(
@@ -83,11 +90,7 @@ fn run(parsed: &Parsed) -> anyhow::Result<()> {
 
     runner.start()?;
     let endpoints = String::from_utf8_lossy(&folder::read(&files.certs.endpoints())?.unwrap_or_default()).into_owned();
-    let replacement = if parsed.is_given(&REPLACE) {
-        format!(" in place of {}", printable(parsed.value(&REPLACE)))
-    } else {
-        String::new()
-    };
+    let replacement = replaced.map(|other| format!(" in place of {other}")).unwrap_or_default();
     println!("This machine is a member{replacement}, and votes. The cluster's endpoints are {}", endpoints.trim());
     if endpoints.split(',').count() == 2 {
         println!("A cluster of two stops if either member fails, so join a third machine.");

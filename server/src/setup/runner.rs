@@ -115,7 +115,7 @@ impl Runner {
 
     /// Starts the member. Returns when the service is ready; a member in the foreground replaces this process.
     pub fn start(&self) -> anyhow::Result<()> {
-        directory::link_for_tools(&self.files);
+        directory::link_for_tools(&self.files, self.is_service);
         if !self.is_service {
             // The new command line has no token, which the member would log and `ps` would show.
             let mut member = Command::new(std::env::current_exe()?);

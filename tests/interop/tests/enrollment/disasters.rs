@@ -70,3 +70,46 @@ fn a_survivor_recovers_the_cluster_and_new_machines_join_it() {
     m1.ctl("authority change").check(0, &[]);
     assert!(accepts(&m3, &m1.home.join("shop")));
 }
+
+#[test]
+fn flags_with_which_the_tool_restores_nothing_change_nothing() {
+    let [mut m1] = cluster(&[]);
+    m1.ctl("snapshot save backup.db").check(0, &[]);
+    m1.kill();
+    for flag in ["--help", "--wal-dir=log-elsewhere"] {
+        m1.is_refused(&["init", "--restore=backup.db", "--reset", "--", flag], "nothing was changed");
+    }
+    m1.start().wait_until_ready();
+}
+
+#[test]
+fn a_restore_that_was_interrupted_without_its_certificates_makes_no_other_authority() {
+    let [mut m1] = cluster(&[]);
+    for line in ["credentials add shop", "snapshot save backup.db"] {
+        m1.ctl(line).check(0, &[]);
+    }
+    m1.kill();
+    std::fs::rename(m1.certs(), m1.home.join("moved")).expect("a folder");
+
+    m1.is_refused(&["init", "--restore=backup.db", "--reset"], "name it with --authority");
+    m1.set_up(&["init", "--restore=backup.db", "--reset", "--authority=moved"]).wait_until_ready();
+    assert!(accepts(&m1, &m1.home.join("shop")));
+}
+
+#[test]
+fn a_revocation_outlasts_a_restore_whose_member_has_never_run() {
+    let [mut m1] = cluster(&[]);
+    for line in ["credentials add shop", "snapshot save backup.db", "credentials revoke shop"] {
+        m1.ctl(line).check(0, &[]);
+    }
+    let shop = m1.home.join("shop");
+    until("it is rejected", || rejects(&m1, &shop).then_some(()).ok_or(String::new()));
+    m1.kill();
+
+    let restore = ["init", "--restore=backup.db", "--reset"];
+    m1.variables = vec![("ETCD_ELECTION_TIMEOUT", "1")];
+    m1.is_refused(&restore, "election-timeout");
+    m1.variables.clear();
+    m1.set_up(&restore).wait_until_ready();
+    assert!(rejects(&m1, &shop));
+}

@@ -211,3 +211,42 @@ fn the_repetition_of_a_reset_continues_a_second_voter_that_has_not_served() {
     assert_eq!(m1.members(), "m1 m2");
     assert!(!marker.exists());
 }
+
+/// Two such commands at once would stop the quorum.
+#[test]
+fn a_reset_stops_no_member_that_serves_the_cluster() {
+    let [m1, m2, _m3] = cluster(&[]);
+    m2.is_refused(&["join", &m1.token(), "--reset"], "still runs on this machine");
+}
+
+#[test]
+fn a_machine_that_is_a_member_says_that_it_replaces_nobody() {
+    let [m1, mut m2, _m3] = cluster(&[]);
+    m2.set_up(&["join", &m1.token(), "--replace=m3"]).wait_until_ready();
+    assert!(m2.log().contains("does not replace m3"), "{}", m2.log());
+}
+
+#[test]
+fn a_trial_cluster_leaves_the_tools_with_the_machines_member() {
+    let [m1] = cluster(&[]);
+    let mut trial = Machine::new("trial");
+    let mut command = trial.setup_command(&["init"]);
+    command.env("HOME", m1.home.path());
+    trial.spawn(command).wait_until_ready();
+    assert_eq!(m1.members(), "m1");
+    assert!(trial.log().contains("give kvorumctl --certs-dir"), "{}", trial.log());
+}
+
+#[test]
+fn no_error_repeats_a_token_in_the_wrong_place() {
+    let ([m1], m2) = (cluster(&[]), Machine::new("m2"));
+    let token = m1.token();
+    let mut without_join = command::of(&tools::kvorum());
+    without_join.arg(&token).current_dir(&m2.home);
+    let in_flag = |flag| m2.setup_command(&["join", &token, flag, &token]);
+    for slip in [without_join, in_flag("--name"), in_flag("--replace")] {
+        let outcome = command::finish(slip, "");
+        assert!(!format!("{outcome:?}").contains(&token), "{outcome:?}");
+        outcome.check(2, &["as in `kvorum join TOKEN`"]);
+    }
+}
