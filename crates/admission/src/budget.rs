@@ -71,6 +71,7 @@ impl Budget {
                 measured,
                 call_bytes: 0,
                 served_bytes: 0,
+                transfer_bytes: 0,
                 found_index_bytes: store.index_bytes,
             }),
             index_bytes: Figure::default(),
@@ -111,6 +112,7 @@ impl Budget {
     fn count_calls(&self, now: &mut Situation) {
         now.call_bytes = self.call_bytes() as u64;
         now.served_bytes = self.held[Purpose::Served as usize].load(Relaxed) as u64;
+        now.transfer_bytes = self.held[Purpose::Transfer as usize].load(Relaxed) as u64;
     }
 
     /// Changes what is known about the memory, and derives all limits anew.

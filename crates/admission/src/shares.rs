@@ -70,6 +70,8 @@ pub(crate) struct Situation {
     pub(crate) call_bytes: u64,
     /// The part of `call_bytes` that is [`Purpose::Served`](crate::Purpose::Served).
     pub(crate) served_bytes: u64,
+    /// The part of `call_bytes` that is [`Purpose::Transfer`](crate::Purpose::Transfer).
+    pub(crate) transfer_bytes: u64,
     /// The size of the index when the member started.
     pub(crate) found_index_bytes: u64,
 }
@@ -124,8 +126,9 @@ impl Shares {
         self.planned_calls.set(plan.calls(measured.fixed_bytes() + measured.store.value_bytes));
 
         // A waiting request is counted before its bytes arrive, so the measurement alone would admit too many. Beside a
-        // large index, calls may borrow what the reserve has below the ceiling.
-        let counted = plan.calls(measured.fixed_bytes()).max(plan.reserve() - plan.margin());
+        // large index, calls may borrow what the reserve has below the ceiling. Transfers are left to the measurement,
+        // because each connection counts the events that it shares with others.
+        let counted = plan.calls(measured.fixed_bytes()).max(plan.reserve() - plan.margin()) + now.transfer_bytes;
         let calls = now.share(now.call_bytes, plan.ceiling()).min(counted);
         self.calls.set(calls);
         self.measured_calls.set((now.call_bytes + plan.ceiling()).saturating_sub(now.used_bytes() + plan.margin() / 2));

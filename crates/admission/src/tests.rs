@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -285,6 +286,18 @@ fn waiting_requests_whose_bytes_have_not_arrived_get_no_more_than_the_plan() {
     let waiting = account().charge(Purpose::Call, 120 * MIB);
     measure(waiting.account().budget(), 0, 0, 30);
     assert_eq!(waiting.account().budget().free_for_calls(), 40 * MIB);
+}
+
+/// Each slow watcher counts the events that it shares with the others.
+#[test]
+fn replies_get_no_waiting_call_rejected_while_the_process_has_room() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let _unsent = Vec::from_iter((0..300).map(|_| accounts.open(None).charge(Purpose::Transfer, 250_000)));
+    let import = accounts.open(None).charge(Purpose::Call, 550_000);
+    for (anonymous_mib, is_rejected) in [(204, false), (235, true)] {
+        measure(import.account().budget(), 100, 301, anonymous_mib);
+        assert_eq!(import.account().is_full(), is_rejected, "{anonymous_mib} MiB");
+    }
 }
 
 /// Tells the budget of a member with 256 MiB what was measured.
@@ -585,16 +598,39 @@ fn a_client_that_has_waited_for_its_reply_is_not_silent() {
     assert_eq!([reader, watcher, flood].map(|account| closing(&account).is_some()), [false, false, true]);
 }
 
-#[test]
-fn hundreds_of_watchers_do_not_get_a_client_evicted_before_a_crowd_but_thousands_do() {
+/// Opens connections that hold these bytes, oldest first. Returns the sizes of those that an overrun of 12 MiB closes.
+fn evicted_sizes(crowds: &[(usize, Purpose, usize)]) -> BTreeSet<usize> {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
-    let hold = |purpose, bytes| accounts.open("10.0.0.1:1".parse().ok()).charge(purpose, bytes);
-    let _crowd = Vec::from_iter((0..1_300).map(|_| hold(Purpose::Call, 70_000)));
-    let watching = [500, 2_000].map(|watchers| hold(Purpose::Stream, watchers * 400));
+    let holdings = crowds.iter().flat_map(|&(count, purpose, bytes)| std::iter::repeat_n((purpose, bytes), count));
+    let hold = |(purpose, bytes)| accounts.open("10.0.0.1:1".parse().ok()).charge(purpose, bytes);
+    let held = Vec::from_iter(holdings.map(hold));
 
-    measure(watching[0].account().budget(), 0, 1_302, 244);
+    measure(held[0].account().budget(), 0, held.len() as u64, 244);
     evict(&accounts);
-    assert_eq!(watching.each_ref().map(|watchers| closing(watchers.account()).is_some()), [false, true]);
+    held.iter().filter(|charge| closing(charge.account()).is_some()).map(Charge::bytes).collect()
+}
+
+#[test]
+fn a_crowd_is_evicted_before_clients_of_other_sizes_that_hold_less_together() {
+    let crowd = (1_300, Purpose::Transfer, 20_000);
+    let others = [
+        ("an import", (1, Purpose::Call, 3 * MIB)),
+        ("newer clients with one put each", (150, Purpose::Call, 11_000)),
+        ("a client with 2,000 watchers", (1, Purpose::Stream, 800_000)),
+    ];
+    for (case, other) in others {
+        assert_eq!(evicted_sizes(&[crowd, other]), [20_000].into(), "{case}");
+    }
+}
+
+#[test]
+fn a_new_client_is_not_evicted_for_the_watchers_of_a_crowd() {
+    assert_eq!(evicted_sizes(&[(150, Purpose::Stream, 200_000), (1, Purpose::Call, 17_000)]), [200_000].into());
+}
+
+#[test]
+fn a_client_that_holds_very_much_is_evicted_before_a_crowd() {
+    assert_eq!(evicted_sizes(&[(1, Purpose::Stream, 7 * MIB), (1_300, Purpose::Call, 70_000)]), [7 * MIB].into());
 }
 
 async fn read(account: &Account) {

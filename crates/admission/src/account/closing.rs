@@ -1,15 +1,14 @@
 //! **The holder pays**: a connection is closed if its client has stalled while others wait for its memory, or if it
-//! holds most when the process is about to run out of memory.
+//! is among those that hold most when the process is about to run out of memory.
 
 use std::cell::Cell;
-use std::cmp::Reverse;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
 use super::{Account, Accounts};
-use crate::holdings::Purpose;
+use crate::holdings::{Purpose, SizeClass};
 use crate::parameters::{
     CONNECTION_BYTES, CONNECTIONS_MIN, ENDED_CALL_BYTES, MODEST_BYTES, PROGRESS_PARTS, SMALL_HOLDING_BYTES,
     STALL_TIME_MAX,
@@ -87,30 +86,39 @@ impl Accounts {
     }
 
     /// Closes connections. Each thread frees an equal part of the bytes by which the process exceeds its ceiling.
+    ///
+    /// Clients that are [at fault](Account::is_at_fault) go first, and then those that hold very much. After them, the
+    /// size class that holds most loses its newest connections. So 2,000 clients with 20 KB each pay for their own
+    /// flood, and not the one beside them that imports with 3 MB.
     pub fn evict(&self) -> Eviction {
         let budget = &self.ledger.budget;
         let eviction = Eviction { overruns: budget.guard.overruns() };
         let mut holders = self.clients();
         holders.retain(|holder| !holder.progress.has_ended.get() && Rule::HoldersAreEvicted.is_on());
-        holders.sort_by_cached_key(|holder| Reverse(holder.eviction_rank()));
+        holders.sort_by_key(|holder| holder.caller.connection);
 
         // Connections were accepted while they were idle, but their buffers grow with the first large request.
         let always_accepted = CONNECTIONS_MIN as usize / budget.threads();
-        let connection_bytes = holders.len().saturating_sub(always_accepted) * CONNECTION_BYTES as usize;
-        let held = holders.iter().map(|holder| holder.evictable_bytes()).sum::<usize>() + connection_bytes;
+        let spared = budget.plan().spared() as usize / budget.threads();
+        let mut by_class = [0; SizeClass::COUNT];
+        let mut ranked = Vec::new();
+        for (older_count, holder) in holders.iter().enumerate() {
+            let held_bytes = holder.evictable_bytes();
+            let freed_bytes = held_bytes + if older_count < always_accepted { 0 } else { CONNECTION_BYTES as usize };
+            let class_bytes = &mut by_class[SizeClass::of(held_bytes).0];
+            *class_bytes += freed_bytes;
+            if holder.is_at_fault() || *class_bytes > MODEST_BYTES {
+                ranked.push(((holder.is_at_fault(), held_bytes.max(spared), *class_bytes), freed_bytes, holder));
+            }
+        }
+        ranked.sort_by_key(|(rank, ..)| *rank);
 
         // A thread's connections do not pay for those of another thread, nor for a program that embeds the member.
-        let spared = budget.plan().spared() as usize / budget.threads();
+        let held: usize = by_class.iter().sum();
         let mut excess = (budget.excess_bytes() / budget.threads()).min(held.saturating_sub(spared));
-        for (closed_count, holder) in holders.iter().enumerate() {
-            let is_ordinary = matches!(holder.eviction_rank(), (false, bytes, _) if bytes == CONNECTION_BYTES as usize);
-            // With many threads, an ordinary client can be alone on its thread.
-            if excess == 0 || (is_ordinary && closed_count + 1 == holders.len()) {
-                break;
-            }
-            let held_bytes = holder.evictable_bytes();
-            excess = excess.saturating_sub(held_bytes + connection_bytes.min(CONNECTION_BYTES as usize));
-            holder.close(Closing { reason: ClosingReason::Evicted, held_bytes });
+        while let (1.., Some((_, freed_bytes, holder))) = (excess, ranked.pop()) {
+            excess = excess.saturating_sub(freed_bytes);
+            holder.close(Closing { reason: ClosingReason::Evicted, held_bytes: holder.evictable_bytes() });
         }
         eviction
     }
@@ -191,16 +199,10 @@ impl Account {
         time
     }
 
-    /// Clients that are silent while they hold memory, or that send far ahead, are evicted first. Then come those that
-    /// hold most, and last the newest of the rest.
-    ///
-    /// Holdings count as equal if they are smaller than the connection itself, so one ordinary reply does not decide.
-    /// A connection's streams and watchers count only beyond [`MODEST_BYTES`].
-    fn eviction_rank(&self) -> (bool, usize, usize) {
+    /// Whether the client is silent while it holds memory, or sends far ahead of its calls.
+    fn is_at_fault(&self) -> bool {
         let is_silent = self.may_await_client() && self.all.sweeps.get() > self.progress.active_at_sweep.get() + 1;
-        let spared_bytes = self.held()[Purpose::Stream as usize].min(MODEST_BYTES);
-        let is_at_fault = is_silent || self.backlog_bytes.get() > MODEST_BYTES;
-        (is_at_fault, (self.evictable_bytes() - spared_bytes).max(CONNECTION_BYTES as usize), self.caller.connection)
+        is_silent || self.backlog_bytes.get() > MODEST_BYTES
     }
 
     /// Whether the connection's calls and unread events take so much memory that its client may have stalled. Waiting
