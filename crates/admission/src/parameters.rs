@@ -79,8 +79,8 @@ pub const SMALL_HOLDING_BYTES: usize = 16 * KIB;
 /// Without being rejected: HTTP/2's initial window, which a client may send unasked. A larger message counts as large.
 pub const LARGE_MESSAGE_BYTES_MIN: usize = 64 * KIB;
 
-/// Without being evicted, or having a sort rejected: the 600 watchers of an ordinary program, or the search for the
-/// owner of a lock.
+/// Of watchers or of one sort, without being blamed for it: the 600 watchers of an ordinary program, or the search for
+/// the owner of a lock.
 pub const MODEST_BYTES: usize = 256 * KIB;
 
 // Sharing

@@ -133,7 +133,7 @@ fn slow_watchers_cost_no_listing_client_its_connection() {
 #[test]
 #[ignore = "long"]
 fn rare_mixes_have_no_fault() {
-    assert_no_fault([7_633, 8_906, 17_357, 42_398, 54_332, 59_257, 59_852, 78_478, 83_818, 85_922].into_iter());
+    assert_no_fault([1_723, 7_633, 8_906, 17_357, 42_398, 54_332, 59_257, 59_852, 78_478, 83_818, 85_922].into_iter());
 }
 
 #[test]

@@ -107,7 +107,8 @@ impl Accounts {
             let freed_bytes = held_bytes + if older_count < always_accepted { 0 } else { CONNECTION_BYTES as usize };
             let class_bytes = &mut by_class[SizeClass::of(held_bytes).0];
             *class_bytes += freed_bytes;
-            if holder.is_at_fault() || *class_bytes > MODEST_BYTES {
+            // With many threads, an ordinary client can be alone on its thread.
+            if older_count > 0 || held_bytes > MODEST_BYTES || holder.is_at_fault() {
                 ranked.push(((holder.is_at_fault(), held_bytes.max(spared), *class_bytes), freed_bytes, holder));
             }
         }
