@@ -19,7 +19,7 @@ use super::{records, session};
 use crate::command::{Action, Command, EXIT_ERROR, EXIT_IO, Failure, Flag, Parsed};
 use crate::print::print_bytes;
 
-const PREFIX: Flag = Flag::text("prefix", "the keys that the user may use; for a new user without it, NAME/");
+const PREFIX: Flag = Flag::text("prefix", "the keys that a new user may use; without it, NAME/");
 const READ_ONLY: Flag = Flag::switch("read-only", "the user may only read these keys");
 const NO_LOGIN: Flag =
     Flag::switch("no-login", "make no user, but a certificate for Prometheus, a browser or the JSON gateway");
@@ -79,11 +79,12 @@ fn add(parsed: &Parsed) -> Result<(), Failure> {
 
     session::run(parsed, async |session| {
         let client = &session.client;
-        let keyring = own_keyring(&session.settings, &records::read(client).await?)?;
+        let records = records::read(client).await?;
+        let keyring = own_keyring(&session.settings, &records)?;
         create_folder(&out)?;
         let (subject, rights) = match parsed.is_set(&NO_LOGIN) {
             true => (Subject::Anonymous, "It logs in as no user.".to_owned()),
-            false => (Subject::User { name: name.to_string() }, add_user(client, parsed, name).await?),
+            false => (Subject::User { name: name.to_string() }, add_user(client, parsed, name, &records).await?),
         };
 
         // Only a recorded certificate can be revoked, so no other reaches a file.
@@ -134,45 +135,65 @@ fn create_folder(out: &CertsDir) -> Result<(), Failure> {
 }
 
 /// Makes the user and its role as far as they are missing. Returns a sentence about what the user may do.
-async fn add_user(client: &Client, parsed: &Parsed, name: &str) -> Result<String, Failure> {
+///
+/// The rights of a user that has some never change, and a new user shares its rights with nobody.
+async fn add_user(client: &Client, parsed: &Parsed, name: &str, records: &Records) -> Result<String, Failure> {
     let auth = client.auth();
     let roles = unless(EtcdError::UserNotFound, auth.user(name).await)?.map(|user| user.roles).unwrap_or_default();
     if !roles.is_empty() && !parsed.is_given(&PREFIX) && !parsed.is_set(&READ_ONLY) {
         return Ok(format!("The user {name} keeps its roles: {}.", printable(&roles.join(", "))));
     }
 
-    // A role that was made for somebody else could give the application more than its prefix.
-    if let Some(other) = roles.iter().find(|role| *role != name) {
-        let text = format!("the user {name} has the role {}, which its credentials would get too", printable(other));
-        return Err(Failure::new(EXIT_ERROR, text).with_detail("Choose another name."));
-    }
     let prefix = if parsed.is_given(&PREFIX) { parsed.value(&PREFIX).to_owned() } else { format!("{name}/") };
-    let earlier = unless(EtcdError::RoleNotFound, auth.role(name).await)?.map(|role| role.perm).unwrap_or_default();
+    let (permission, wanted, verb) = match parsed.is_set(&READ_ONLY) {
+        true => (Permission::read(prefix.clone()), Type::Read, "read"),
+        false => (Permission::read_write(prefix.clone()), Type::Readwrite, "read and write"),
+    };
+    let rights = format!("The user {name} may {verb} the keys that begin with {}.", quote(&prefix));
+
+    let earlier = unless(EtcdError::RoleNotFound, auth.role(name).await)?.map(|role| role.perm);
     let end = prefix_end(prefix.as_bytes());
-    let (same, others): (Vec<_>, Vec<_>) =
-        earlier.iter().partition(|one| one.key == prefix.as_bytes() && one.range_end == end);
-    if (roles.is_empty() && !others.is_empty()) || name == kvorum_store::auth::ROOT {
-        let text = format!("the role {name} exists, and allows other keys than {}", quote(&prefix));
+    let granted = earlier.as_deref().unwrap_or_default();
+    let allows_more =
+        granted.iter().any(|one| one.key != prefix.as_bytes() || one.range_end != end || one.perm_type() != wanted);
+    if roles == [name] && !granted.is_empty() && !allows_more {
+        return Ok(rights);
+    }
+    if !roles.is_empty() {
+        return Err(Failure::new(EXIT_ERROR, format!("the user {name} has other rights")).with_detail(
+            "Choose another name. Without --prefix and --read-only, this user gets a further certificate.",
+        ));
+    }
+    if allows_more {
+        let text = format!("the role {name} exists, and allows other keys or calls than these");
         return Err(Failure::new(EXIT_ERROR, text).with_detail("Choose another name."));
     }
-
-    // A second grant for the same keys would change the rights of the application that runs.
-    let wanted = if parsed.is_set(&READ_ONLY) { Type::Read } else { Type::Readwrite };
-    if same.iter().any(|one| one.perm_type() != wanted) {
-        let text = format!("the user {name} has other rights on {}, which all its credentials share", quote(&prefix));
-        return Err(Failure::new(EXIT_ERROR, text).with_detail("Choose another name, and give --prefix."));
+    if earlier.is_some() {
+        check_role_is_unused(client, name).await?;
+    }
+    if records.credentials().any(|one| !one.is_revoked && one.fields.common_name == name) {
+        let text = format!("earlier credentials with the name {name} would get these rights too");
+        let advice = format!("Choose another name, or run `kvorumctl credentials revoke {name}` first.");
+        return Err(Failure::new(EXIT_ERROR, text).with_detail(advice));
     }
 
-    let (permission, verb) = match parsed.is_set(&READ_ONLY) {
-        true => (Permission::read(prefix.clone()), "read"),
-        false => (Permission::read_write(prefix.clone()), "read and write"),
-    };
     unless(EtcdError::RoleAlreadyExist, auth.add_role(name).await)?;
     auth.grant_permission(name, permission.prefix()).await?;
     unless(EtcdError::UserAlreadyExist, auth.add_user_without_password(name).await)?;
     auth.grant_role(name, name).await?;
-    let besides = if others.is_empty() { "" } else { ", and keeps its earlier permissions" };
-    Ok(format!("The user {name} may {verb} the keys that begin with {}{besides}.", quote(&prefix)))
+    Ok(rights)
+}
+
+async fn check_role_is_unused(client: &Client, role: &str) -> Result<(), Failure> {
+    let auth = client.auth();
+    for user in auth.users().await?.users {
+        let found = unless(EtcdError::UserNotFound, auth.user(&user).await)?;
+        if found.is_some_and(|found| found.roles.iter().any(|held| held == role)) {
+            let text = format!("the user {} has the role {role}, and would get these rights too", printable(&user));
+            return Err(Failure::new(EXIT_ERROR, text).with_detail("Choose another name."));
+        }
+    }
+    Ok(())
 }
 
 /// `None` for the error `expected`.

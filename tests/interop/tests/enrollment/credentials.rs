@@ -45,24 +45,39 @@ fn one_command_gives_an_application_its_prefix_until_its_certificate_is_revoked(
     m1.ctl("credentials add scraper --no-login").check(0, &[]);
     m1.ctl("--certs-dir=scraper get shop/open").check(1, &["permission denied", "logs nobody in"]);
 
-    // A role that exists must not widen the rights of a new application with its name.
-    m1.ctl("role add wide").check(0, &[]);
-    m1.ctl("role grant-permission wide readwrite / --prefix").check(0, &[]);
-    m1.ctl("credentials add wide").check(1, &["allows other keys"]);
-    m1.ctl("role add web").check(0, &[]);
-    m1.ctl("role grant-permission web readwrite web/ --from-key").check(0, &[]);
-    m1.ctl("credentials add web").check(1, &["allows other keys"]);
-    m1.ctl("user add ops --no-password").check(0, &[]);
-    m1.ctl("user grant-role ops root").check(0, &[]);
-    m1.ctl("credentials add ops --read-only --prefix=public/").check(1, &["has the role root"]);
-    m1.ctl("credentials add report --prefix=news/ --read-only --out=news").check(0, &["its earlier permissions"]);
-
     m1.ctl("credentials add shop --out=next").check(0, &["keeps its roles: shop"]);
     let id = added.output.split(' ').nth(1).expect("the id follows the first word");
     m1.ctl(&format!("credentials revoke {id}")).check(0, &[]);
     until("it is rejected", || rejects(&m1, &m1.home.join("shop")).then_some(()).ok_or(String::new()));
     assert!(accepts(&m1, &m1.home.join("next")));
     m1.ctl("credentials list").check(0, &[&format!("{id}, shop, user shop"), "revoked", "scraper, no user"]);
+}
+
+#[test]
+fn credentials_give_nobody_more_than_the_command_reports() {
+    let [m1] = cluster(&[]);
+    let prepare = |lines: &[&str]| lines.iter().for_each(|line| drop(m1.ctl(line).check(0, &[])));
+
+    // The new application would get rights that were meant for somebody else.
+    prepare(&["role add wide", "role grant-permission wide readwrite / --prefix"]);
+    m1.ctl("credentials add wide").check(1, &["allows other keys"]);
+    prepare(&["role add web", "role grant-permission web readwrite web/ --from-key"]);
+    m1.ctl("credentials add web").check(1, &["allows other keys"]);
+    prepare(&["user add ops --no-password", "user grant-role ops root"]);
+    m1.ctl("credentials add ops --read-only --prefix=public/").check(1, &["has other rights"]);
+
+    // Somebody else would get the rights of the new application.
+    prepare(&["credentials add report", "role add billing", "user grant-role report billing"]);
+    m1.ctl("credentials add billing").check(1, &["the user report has the role billing"]);
+    prepare(&["credentials add old", "user delete old", "role delete old"]);
+    m1.ctl("credentials add old --prefix=secret/ --out=new").check(1, &["credentials revoke old"]);
+    prepare(&["credentials revoke old", "credentials add old --prefix=secret/ --out=new"]);
+    m1.ctl("credentials add old --prefix=news/ --out=news").check(1, &["has other rights"]);
+
+    // A repetition changes no rights, also after an interruption.
+    prepare(&["credentials add old --prefix=secret/ --out=again"]);
+    prepare(&["role add shop", "role grant-permission shop readwrite shop/ --prefix", "credentials add shop"]);
+    assert!(accepts(&m1, &m1.home.join("shop")));
 }
 
 #[test]
