@@ -30,6 +30,8 @@ const RESET: Flag = Flag::switch("reset", "stop the member that this machine has
 struct Command {
     help: &'static str,
     flags: &'static [Flag],
+    /// Whether the operand is a join token.
+    takes_token: bool,
     run: fn(&Parsed) -> anyhow::Result<()>,
 }
 
@@ -39,17 +41,16 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
     let command = match name.as_str() {
         "init" => init::COMMAND,
         "join" => join::COMMAND,
-        _ => return arguments.iter().any(|argument| is_token(argument)).then(refuse_misplaced_token),
+        _ => return arguments.iter().any(|argument| Token::is_revealed_by(argument)).then(refuse_misplaced_token),
     };
     let words: Vec<Word> = std::env::args_os().skip(2).map(|word| word.into_vec().into()).collect();
     let outcome = match flags::parse(&command.flags.iter().collect::<Vec<_>>(), &words) {
         Ok(parsed) if parsed.is_set(&HELP) => {
             return Some(crate::print(&format!("{}\nFlags:\n{}", command.help, flags::usage_of_flags(command.flags))));
         }
-        Ok(parsed) if command.flags.iter().any(|flag| is_token(parsed.value(flag))) => {
-            return Some(refuse_misplaced_token());
-        }
+        Ok(parsed) if has_misplaced_token(&command, &parsed) => return Some(refuse_misplaced_token()),
         Ok(parsed) => (command.run)(&parsed),
+        Err(error) if Token::is_revealed_by(&error.to_string()) => return Some(refuse_misplaced_token()),
         Err(error) => {
             eprintln!("Error: {error}\n`kvorum {name} --help` lists the flags. Other settings belong in member.yml.");
             return Some(ExitCode::from(2));
@@ -64,8 +65,9 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
     ))
 }
 
-fn is_token(text: &str) -> bool {
-    Token::find_in(text).is_ok()
+fn has_misplaced_token(command: &Command, parsed: &Parsed) -> bool {
+    let in_operand = !command.takes_token && parsed.operands.iter().any(|operand| Token::is_revealed_by(operand));
+    in_operand || command.flags.iter().any(|flag| Token::is_revealed_by(parsed.value(flag)))
 }
 
 /// Any other error would quote the token, and the server's go to its log.

@@ -20,7 +20,7 @@ use crate::token::Token;
 
 const ROOT: &str = "root";
 
-/// The records that `kvorum init` leaves for its member to propose, one in each line.
+/// The records that `kvorum init` or `kvorum join` leaves for its member to propose, one in each line.
 const PENDING_RECORDS: &str = "pending-records";
 
 /// Has the hash of the token of `kvorum join`, until the member first serves.

@@ -18,6 +18,9 @@ const PREFIX: &str = "kvorum1-";
 /// Tells a token that was cut off or mistyped from one that a cluster rejects.
 const CHECKSUM_BYTES: usize = 4;
 
+/// After the prefix, this many digits reach far into the secret. No label of a host name is that long.
+const REVEALING_DIGITS_MIN: usize = 56;
+
 pub type Secret = [u8; 16];
 
 /// `Display` is the text that operators copy. It has the secret, so it belongs in no log.
@@ -47,7 +50,6 @@ impl Token {
     pub fn find_in(text: &str) -> Result<Self, TokenError> {
         let text = text.replace('\0', "");
         let (_, rest) = text.split_once(PREFIX).ok_or(TokenError::Missing)?;
-        let is_digit = |letter: &char| letter.is_ascii_alphanumeric() || "-_".contains(*letter);
 
         // A terminal or a mail may have wrapped the token, so only the checksum shows which word is its last.
         let mut digits = String::new();
@@ -56,6 +58,12 @@ impl Token {
             Self::decode(&digits)
         };
         rest.split_whitespace().find_map(&mut with_word).ok_or(TokenError::Damaged)
+    }
+
+    /// Whether `text` has a token, or enough of one that it must not be printed.
+    pub fn is_revealed_by(text: &str) -> bool {
+        let digits_from = |start: usize| text[start + PREFIX.len()..].chars().take_while(is_digit).count();
+        text.match_indices(PREFIX).any(|(start, _)| digits_from(start) >= REVEALING_DIGITS_MIN)
     }
 
     fn decode(digits: &str) -> Option<Self> {
@@ -67,6 +75,10 @@ impl Token {
         let is_intact = Digest::of(content).0.starts_with(checksum);
         is_intact.then_some(Self { authority: Digest(*authority), secret: *secret, addresses })
     }
+}
+
+fn is_digit(letter: &char) -> bool {
+    letter.is_ascii_alphanumeric() || "-_".contains(*letter)
 }
 
 impl fmt::Display for Token {
@@ -100,6 +112,12 @@ mod tests {
         ] {
             assert!(Token::find_in(&saved) == Ok(token.clone()), "{saved:?}");
         }
+    }
+
+    #[test]
+    fn the_beginning_of_a_token_reveals_it_but_a_host_name_does_not() {
+        assert!(Token::is_revealed_by(&format!("--name={}", &token().to_string()[..70])));
+        assert!(!Token::is_revealed_by(&format!("https://{PREFIX:a<63}.example.com:2380")));
     }
 
     #[test]

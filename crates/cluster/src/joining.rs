@@ -62,8 +62,6 @@ pub enum Obstacle {
     Loopback,
     #[error("{0} is still connected to the cluster; only a member that is down can be replaced")]
     Running(Member),
-    #[error("{0} still runs on this machine, and its vote may be needed. To replace it all the same, stop it first")]
-    RunsHere(Member),
     #[error(
         "the join could cost the quorum, because {0} is down. Start that member. If it is lost, add --replace {id}",
         id = to_hex(.0.id)
@@ -107,12 +105,8 @@ pub fn next_step(cluster_id: u64, joiner: &Joiner, survey: &Survey) -> Result<St
         if !is_named(member) && !(is_here(member) && (is_namesake(member) || member.name.is_empty())) {
             return Err(Obstacle::Taken(member.clone()));
         }
-        let standings = || survey.of_cluster(cluster_id).filter_map(|witness| witness.standing.as_ref());
-        let has_answered = standings().any(|standing| standing.member_id == member.id);
-        if has_answered && is_here(member) {
-            return Err(Obstacle::RunsHere(member.clone()));
-        }
-        if has_answered || standings().any(|standing| standing.connected.contains(&member.id)) {
+        let mut standings = survey.of_cluster(cluster_id).filter_map(|witness| witness.standing.as_ref());
+        if standings.any(|standing| standing.member_id == member.id || standing.connected.contains(&member.id)) {
             return Err(Obstacle::Running(member.clone()));
         }
     }

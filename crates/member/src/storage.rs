@@ -20,7 +20,7 @@ mod values;
 pub use background::{BackendThread, SnapshotPolicy};
 pub use commits::run_until_applied;
 pub use database_copies::{CopyEvent, Databases};
-pub use folder_lock::FolderLock;
+pub use folder_lock::{FolderLock, LockError};
 pub use hashes::HashLimiter;
 pub use history::HistoryKeeper;
 pub use values::load_values;

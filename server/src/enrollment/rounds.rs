@@ -45,8 +45,8 @@ pub async fn follow_cluster(keeper: &Keeper, mut handover: mpsc::UnboundedReceiv
     }
 }
 
-/// Brings the files up to date, proposes what `kvorum init` has left, and takes part in a change of the authority.
-/// `last` says what the last round that left nothing to do has seen.
+/// Brings the files up to date, proposes what `kvorum init` or `kvorum join` has left, and takes part in a change of
+/// the authority. `last` says what the last round that left nothing to do has seen.
 async fn round(keeper: &Keeper, member: &Member, last: &mut Option<Sources>) -> anyhow::Result<()> {
     let reader = &member.core.reader;
     let sources =
@@ -61,7 +61,8 @@ async fn round(keeper: &Keeper, member: &Member, last: &mut Option<Sources>) -> 
     keeper.write_members(member.core.config.member_id, &sources.membership)?;
     folder.end_join()?;
 
-    for record in &pending {
+    let recorded = member.records();
+    for record in pending.iter().filter(|record| !recorded.has(record)) {
         member.add(record).await?;
     }
     folder.write_pending_records(&[])?;

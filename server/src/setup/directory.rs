@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use kvorum_authority::folder::{self, Folder, MemberCertificate};
 use kvorum_authority::issuing::{DAY, Subject};
 use kvorum_authority::keyring::Keyring;
-use kvorum_authority::records::Records;
+use kvorum_authority::records::{Record, Records};
 use kvorum_config::SavedFiles;
 use kvorum_disk::directory::{MemberPaths, aside};
 use kvorum_disk::{Marker, MemberFiles, RealFileSystem};
@@ -43,18 +43,25 @@ impl Staged {
     }
 
     /// Writes the certificates and the settings. `cluster_token` is the `--initial-cluster-token` of a new cluster.
+    /// The member will propose `records`, and all revocations that this machine knows: after a restore, the cluster may
+    /// lack them.
     pub fn write(
         &self,
         target: &SavedFiles,
         identity: &Identity,
         keyring: &Keyring,
         cluster_token: Option<&str>,
+        mut records: Vec<Record>,
     ) -> anyhow::Result<Folder> {
         let Identity { name, address } = identity;
         let certs = Folder(self.0.certs.clone());
         create_folder(certs.0.path())?;
         certs.write_keyring(keyring)?;
-        certs.write_trust(keyring, &Records::default())?;
+
+        records.extend(Folder(target.certs.clone()).revoked()?.into_iter().map(Record::Revoked));
+        certs.write_pending_records(&records)?;
+        certs.write_trust(keyring, &Records(records))?;
+
         // The start renews this certificate, for the lifetime in the member's settings.
         let subject = Subject::member_at([address.host.as_str()]);
         certs.renew(keyring, &MemberCertificate { name: name.to_owned(), subject, lifetime: DAY })?;

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use kvorum_authority::folder::{self, Folder};
 use kvorum_authority::issuing::{random, unix_seconds};
 use kvorum_authority::keyring::{Keyring, SAFE_CHANGES_MAX};
-use kvorum_authority::records::{Record, Records};
+use kvorum_authority::records::Record;
 use kvorum_authority::token::{self, Token};
 use kvorum_base::flags::{Flag, Parsed};
 use kvorum_base::golang::printable;
@@ -34,6 +34,9 @@ const AUTHORITY: Flag =
 /// How long a former member may take to accept a connection, before it counts as stopped.
 const FORMER_MEMBER_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// The beginnings of the flags of `kvorumutl snapshot restore` that say which member it writes, and where.
+const OWN_TOOL_FLAGS: [&str; 5] = ["--name", "--data-dir", "--wal-dir", "--initial-", "--to-snapshot"];
+
 const NEW_TOKEN: &str = "`kvorumctl token create` prints a token for `kvorum join`.";
 
 pub const COMMAND: Command = Command {
@@ -49,6 +52,7 @@ with its data in default.etcd. kvorumctl then finds the credentials of root by i
 After a restore, applications keep their credentials if this machine was a member, or if --authority is given.
 ",
     flags: &[NAME, ADDRESS, DATA_DIR, RESET, RESTORE, RESTORE_ARCHIVE, RESTORE_AT, AUTHORITY],
+    takes_token: false,
     run,
 };
 
@@ -97,10 +101,7 @@ fn run(parsed: &Parsed) -> anyhow::Result<()> {
             "with the flags after --, kvorumutl has written no whole data directory, so nothing was changed"
         );
     }
-    let certs = staged.write(files, &identity, &keyring, Some(&cluster_token))?;
-    certs.write_pending_records(&records)?;
-    // A further restore finds the revocations only in this list, also if the member has never run.
-    certs.write_trust(&keyring, &Records(records))?;
+    let certs = staged.write(files, &identity, &keyring, Some(&cluster_token), records)?;
     if restore.is_some() {
         folder::write(&certs.0.initial_cluster(), members)?;
     }
@@ -125,6 +126,10 @@ fn run(parsed: &Parsed) -> anyhow::Result<()> {
 fn restore_arguments(parsed: &Parsed) -> anyhow::Result<Option<Vec<String>>> {
     ensure!(parsed.operands.is_empty() || parsed.separator == Some(0), "`kvorum init` takes only flags");
     let mut arguments: Vec<String> = parsed.operands.iter().map(ToString::to_string).collect();
+    if let Some(flag) = arguments.iter().find(|word| OWN_TOOL_FLAGS.iter().any(|own| word.starts_with(own))) {
+        bail!("`kvorum init` chooses the member and its files, so leave out {}; nothing was changed", printable(flag));
+    }
+
     match [&RESTORE, &RESTORE_ARCHIVE, &RESTORE_AT].map(|flag| parsed.is_given(flag).then(|| parsed.value(flag))) {
         [None, None, None] if arguments.is_empty() && !parsed.is_given(&AUTHORITY) => return Ok(None),
         [Some(file), None, None] => arguments.extend(["--".to_owned(), file.to_owned()]),
@@ -145,7 +150,7 @@ fn authority_after(parsed: &Parsed, files: &SavedFiles, own: &Address) -> anyhow
         ensure!(!is_given, "--authority: {} is missing", former.0.keyring().display());
         ensure!(
             files.certs.path().exists() || !files.settings.exists(),
-            "{} is missing. If an interrupted command has moved it to a folder before-repair-TIME, name it with \
+            "{} is missing. If an interrupted command has moved it to before-repair-TIME/certs, name it with \
              --authority. To make a new authority instead, move {} away",
             files.certs.path().display(),
             files.settings.display()

@@ -13,6 +13,8 @@ use kvorum_base::flags::{Flag, Parsed};
 use kvorum_base::golang::printable;
 use kvorum_base::urls::split_host_port;
 use kvorum_cluster::joining::Joiner;
+use kvorum_config::SavedFiles;
+use kvorum_member::storage::{FolderLock, LockError};
 use kvorum_net::lookup;
 use kvorum_net::stream::Stream;
 use kvorum_net::tls::enrollment::{Stranger, connect_as_joiner};
@@ -58,6 +60,7 @@ If the systemd service kvorum is installed, it is enabled and started. Otherwise
 with its data in default.etcd. kvorumctl then finds the credentials of root by itself.
 ",
     flags: &[NAME, ADDRESS, DATA_DIR, RESET, REPLACE, TOKEN_FILE],
+    takes_token: true,
     run,
 };
 
@@ -78,7 +81,8 @@ fn run(parsed: &Parsed) -> anyhow::Result<()> {
                 eprintln!("Warning: this machine is a member already, so it does not replace {other} now.");
             }
         }
-        (true, _) => enroll(parsed, &token, &runner)
+        (true, true) => check_stopped(files)
+            .and_then(|()| enroll(parsed, &token, &runner))
             .context("without --reset, this machine continues as the member that it is")?,
         (false, false) if has_data(files) => bail!(
             "{} has data of another cluster, of a removed member, or from before a restore or a change of the \
@@ -98,6 +102,18 @@ fn run(parsed: &Parsed) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A join never stops a member of the cluster that it joins. Two such joins at once would each count on the other's
+/// vote.
+fn check_stopped(files: &SavedFiles) -> anyhow::Result<()> {
+    match FolderLock::take(&files.data_dir) {
+        Err(LockError::InUse { .. }) => bail!(
+            "the member still runs on this machine. To replace it, stop it first, but only if the others have a quorum \
+             without it. A cluster of one or two needs another machine before that"
+        ),
+        lock => Ok(lock.map(drop)?),
+    }
+}
+
 /// Gets a place in the cluster, and writes the member's files.
 fn enroll(parsed: &Parsed, token: &Token, runner: &Runner) -> anyhow::Result<()> {
     let identity = Identity::choose(parsed, &runner.files, || Address::towards(&token.addresses))?;
@@ -115,7 +131,7 @@ fn enroll(parsed: &Parsed, token: &Token, runner: &Runner) -> anyhow::Result<()>
         let Response::Admitted { keyring, initial_cluster } = runtime.block_on(ask_cluster(token, joiner))? else {
             bail!("the cluster's response is of another release");
         };
-        let certs = staged.write(&runner.files, &identity, &keyring, None)?;
+        let certs = staged.write(&runner.files, &identity, &keyring, None, Vec::new())?;
         folder::write(&certs.0.initial_cluster(), initial_cluster)?;
         certs.begin_join(token)?;
         runner.install(staged)

@@ -71,10 +71,10 @@ fn no_join_begins_that_could_cost_the_quorum() {
     let on_loopback = Joiner { peer_url: "https://127.0.0.1:2380".to_owned(), ..joiner("m4", 4, None) };
     assert_eq!(step(&members, &[1, 2, 3], &on_loopback), Err(Obstacle::Loopback));
 
-    // `--reset` stops the member after its trial. Two trials at once could each count on the other member.
+    // A member keeps its place while it runs, even against a joiner with its own name and address.
     let reset = Joiner { is_trial: true, ..joiner("m1", 1, None) };
     for size in 1..=3 {
-        assert_eq!(step(&members[..size], &[1, 2, 3][..size], &reset), Err(Obstacle::RunsHere(voter(1))));
+        assert_eq!(step(&members[..size], &[1, 2, 3][..size], &reset), Err(Obstacle::Running(voter(1))));
     }
     assert_eq!(step(&members, &[2, 3], &reset), Ok(Step::Remove(MemberId(1))));
 }

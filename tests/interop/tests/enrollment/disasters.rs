@@ -72,13 +72,15 @@ fn a_survivor_recovers_the_cluster_and_new_machines_join_it() {
 }
 
 #[test]
-fn flags_with_which_the_tool_restores_nothing_change_nothing() {
+fn flags_with_which_the_tool_restores_no_usable_member_change_nothing() {
     let [mut m1] = cluster(&[]);
     m1.ctl("snapshot save backup.db").check(0, &[]);
     m1.kill();
-    for flag in ["--help", "--wal-dir=log-elsewhere"] {
+    let members = format!("--initial-cluster=m1=https://127.0.0.1:{},m2=https://127.0.0.1:1", m1.port + 1);
+    for flag in ["--help", &members, "--wal-dir=elsewhere", "--data-dir=elsewhere"] {
         m1.is_refused(&["init", "--restore=backup.db", "--reset", "--", flag], "nothing was changed");
     }
+    assert!(!m1.home.join("elsewhere").exists());
     m1.start().wait_until_ready();
 }
 
@@ -112,4 +114,39 @@ fn a_revocation_outlasts_a_restore_whose_member_has_never_run() {
     m1.variables.clear();
     m1.set_up(&restore).wait_until_ready();
     assert!(rejects(&m1, &shop));
+}
+
+#[test]
+fn a_revocation_outlasts_a_restore_with_an_older_copy_of_the_authority() {
+    let [mut m1] = cluster(&[]);
+    for line in ["credentials add shop", "snapshot save backup.db"] {
+        m1.ctl(line).check(0, &[]);
+    }
+    let shop = m1.home.join("shop");
+    copy_folder(&m1.certs(), &m1.home.join("saved"));
+    m1.ctl("credentials revoke shop").check(0, &[]);
+    until("it is rejected", || rejects(&m1, &shop).then_some(()).ok_or(String::new()));
+    m1.kill();
+
+    m1.set_up(&["init", "--restore=backup.db", "--reset", "--authority=saved"]).wait_until_ready();
+    assert!(rejects(&m1, &shop));
+}
+
+#[test]
+fn a_machine_that_joins_a_restored_cluster_brings_its_revocations() {
+    let [mut m1, mut m2, mut m3] = cluster(&[]);
+    for line in ["credentials add shop", "snapshot save backup.db"] {
+        m1.ctl(line).check(0, &[]);
+    }
+    let shop = m1.home.join("shop");
+    m1.kill();
+    m2.ctl("credentials revoke shop").check(0, &[]);
+    until("it is rejected", || rejects(&m2, &shop).then_some(()).ok_or(String::new()));
+    m2.kill();
+    m3.kill();
+
+    m1.set_up(&["init", "--restore=backup.db", "--reset"]).wait_until_ready();
+    m2.set_up(&["join", &m1.token(), "--reset"]).wait_until_ready();
+    assert!(rejects(&m2, &shop));
+    until("the other member rejects it too", || rejects(&m1, &shop).then_some(()).ok_or(String::new()));
 }

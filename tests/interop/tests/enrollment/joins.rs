@@ -217,6 +217,11 @@ fn the_repetition_of_a_reset_continues_a_second_voter_that_has_not_served() {
 fn a_reset_stops_no_member_that_serves_the_cluster() {
     let [m1, m2, _m3] = cluster(&[]);
     m2.is_refused(&["join", &m1.token(), "--reset"], "still runs on this machine");
+
+    // The cluster cannot tell that a joiner with another name and address is one of its members.
+    let mut renamed = Machine::new("renamed").setup_command(&["join", &m1.token(), "--reset"]);
+    renamed.current_dir(&m2.home);
+    command::finish(renamed, "").check(1, &["still runs on this machine", "cluster of one or two"]);
 }
 
 #[test]
@@ -241,12 +246,21 @@ fn a_trial_cluster_leaves_the_tools_with_the_machines_member() {
 fn no_error_repeats_a_token_in_the_wrong_place() {
     let ([m1], m2) = (cluster(&[]), Machine::new("m2"));
     let token = m1.token();
-    let mut without_join = command::of(&tools::kvorum());
-    without_join.arg(&token).current_dir(&m2.home);
-    let in_flag = |flag| m2.setup_command(&["join", &token, flag, &token]);
-    for slip in [without_join, in_flag("--name"), in_flag("--replace")] {
-        let outcome = command::finish(slip, "");
-        assert!(!format!("{outcome:?}").contains(&token), "{outcome:?}");
-        outcome.check(2, &["as in `kvorum join TOKEN`"]);
+    // A token that is cut off still has its secret.
+    let cut = &token[..token.len() - 3];
+    for text in [&token, cut] {
+        let slips = [
+            text.to_owned(),
+            format!("join {token} --name {text}"),
+            format!("join {token} --replace {text}"),
+            format!("join --reset={text}"),
+            format!("join --{text}"),
+            format!("init --restore=backup.db -- --timeline {text}"),
+        ];
+        for slip in slips {
+            let outcome = command::finish(m2.tool(command::of(&tools::kvorum()), &slip), "");
+            assert!(!format!("{outcome:?}").contains(cut), "{outcome:?}");
+            outcome.check(2, &["as in `kvorum join TOKEN`"]);
+        }
     }
 }
