@@ -126,9 +126,9 @@ fn an_unlisted_page_and_a_dead_link_are_found() {
 #[test]
 fn a_page_that_differs_from_its_source_is_found() {
     let tree = Tree::new(&[
-        ("README.md", "[zh](README.zh-CN.md)\n| <!-- put: p99 ms --> | 2 ms | 1 ms | 0.1 |\n"),
-        ("README.zh-CN.md", "[en](README.md)\n| <!-- put: p99 ms --> | 2 ms | 1 ms | 0.1 |\n"),
-        ("docs/performance.md", "| case | p99 ms |\n| `put` | 2 → 1 |\n*Kvorum 0.1, x*\n"),
+        ("README.md", "[zh](README.zh-CN.md)\n| <!-- put: p99 ms --> | 2 ms | 1 ms |\n"),
+        ("README.zh-CN.md", "[en](README.md)\n| <!-- put: p99 ms --> | 2 ms | 1 ms |\n"),
+        ("docs/performance.md", "| case | p99 ms |\n| `put` | 2 → 1 |\n"),
         ("docs/start.md", "[zh](zh/start.md)"),
         ("docs/zh/start.md", "[en](../start.md)"),
         ("docs/migration.md", "[zh](zh/migration.md) `old`"),

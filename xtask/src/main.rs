@@ -72,7 +72,7 @@ commands:
   lint             check generated code, map, book, both READMEs, pictures, dependencies (with cargo-deny),
                    format, the width of lines and lints
   measure --etcd PATH [--kvorum PATH --build NAME] [--only TABLE,...] [--scale N]
-                   measure the tables of docs/performance.md and write them into it; takes two hours
+                   measure the tables of docs/performance.md and write them into it; takes half an hour
   migrate [--rounds N] [--calm-seconds N] [--in-place | --replace] [--etcd PATH] [--kvorum PATH]
                    move live clusters from etcd to Kvorum and back under load, and print the effect on clients
   mixed [--etcd PATH] [--etcd36 PATH] [--kvorum PATH] [--operations N] [--slow]

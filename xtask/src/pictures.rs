@@ -13,8 +13,9 @@ const MEMBER: &str = "docs/member.svg";
 const SHOWN: &[(&str, &str)] = &[
     ("put-10x50", "put, 10 x 50"),
     ("cluster-put", "put, three members"),
-    ("put-100x1", "put, 100 x 1"),
     ("put-1x1", "put, one at a time"),
+    ("range-one", "get, 10 x 50"),
+    ("range-1000", "list of 1,000 keys"),
     ("keepalive", "lease renewals"),
 ];
 

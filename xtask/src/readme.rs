@@ -79,8 +79,8 @@ fn read(root: &Path, name: &str) -> Result<String, String> {
     fs::read_to_string(root.join(name)).map_err(|error| format!("{name}: {error}"))
 }
 
-/// Fills the last three cells of each row: etcd's figure, Kvorum's, and the release that was measured. A comment before
-/// them names the source, `<!-- CASE: COLUMN -->`, or `<!-- CASE 2: COLUMN -->` for the second row of a case.
+/// Fills the last two cells of each row with etcd's figure and Kvorum's. A comment before them names the source,
+/// `<!-- CASE: COLUMN -->`, or `<!-- CASE 2: COLUMN -->` for the second row of a case.
 fn with_headlines(readme: &str, measured: &str) -> Result<String, String> {
     let updated = |line: &str| {
         let (labels, _) = line.split_once(" -->")?;
@@ -100,7 +100,7 @@ fn with_headlines(readme: &str, measured: &str) -> Result<String, String> {
     readme.split_inclusive('\n').map(line).collect()
 }
 
-/// The figures of etcd and Kvorum from a measured cell such as `75 → 16 (0.21x)`, and the release from its caption.
+/// The figures of etcd and Kvorum from a measured cell such as `75 → 16 (0.21x)`.
 fn headline(measured: &str, source: &str) -> Option<String> {
     let (row, column) = source.split_once(": ")?;
     let (case, number) = row.split_once(' ').unwrap_or((row, "1"));
@@ -113,8 +113,7 @@ fn headline(measured: &str, source: &str) -> Option<String> {
     let cell = measured[start..].lines().next()?.split('|').nth(position)?;
 
     let (etcd, kvorum) = cell.split('(').next()?.trim().split_once(" → ")?;
-    let (release, _) = measured[start..].split_once("\n*Kvorum ")?.1.split_once(',')?;
-    Some(format!("{etcd}{unit} | {kvorum}{unit} | {release}"))
+    Some(format!("{etcd}{unit} | {kvorum}{unit}"))
 }
 
 /// Compares two pages, given by path and text.
@@ -222,9 +221,9 @@ mod tests {
     #[test]
     fn headline_figures_must_be_measured_ones() {
         let measured = "| case | load | p99 ms | peak MB |\n| `put` | puts | 1 → 2 (2x) | 3 → 4 (1.3x) |\n\
-                        *Kvorum 0.4, x*\n| case | load | peak MB |\n| `put` | more | 5 → 6 |\n*Kvorum 0.5, x*\n";
-        let readme = "| a | one <!-- put: peak MB --> | 3 MB | 4 MB | 0.4 |\n\
-                      | two <!-- put 2: peak MB --> | 5 MB | 6 MB | 0.5 |\n";
+                        \n| case | load | peak MB |\n| `put` | more | 5 → 6 |\n";
+        let readme = "| a | one <!-- put: peak MB --> | 3 MB | 4 MB |\n\
+                      | two <!-- put 2: peak MB --> | 5 MB | 6 MB |\n";
         assert_eq!(with_headlines(&readme.replace(['4', '5'], "9"), measured).as_deref(), Ok(readme));
         for source in ["range: p99 ms", "put 3: p99 ms", "put 0: p99 ms", "put 2: p99 ms", "put"] {
             assert!(with_headlines(&format!("| <!-- {source} --> | 1 ms | 2 ms |\n"), measured).is_err(), "{source}");
