@@ -35,7 +35,7 @@ fn raft_is_held_for_a_moment_while_entries_of_any_size_are_applied() {
     let propose = |request| runtime.block_on(core.propose(request)).expect("the request is applied");
 
     propose(InternalRaftRequest { txn: Some(put_all((0..KEYS).map(put))), ..Default::default() });
-    // Raft takes many proposals in one step.
+    // One turn of a connection thread can gather many proposals.
     let requests =
         (0..1_000).map(|key| core.encode_with_id(InternalRaftRequest { put: Some(put(key)), ..Default::default() }));
     core.propose_all(&mut requests.map(|request| core.proposal(request, Waiter::Nobody)).collect());

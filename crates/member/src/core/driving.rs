@@ -29,6 +29,10 @@ use crate::limits::UNCOMMITTED_BYTES_MAX;
 /// The most entries that a thread applies before it delivers their replies.
 pub(super) const ENTRIES_APPLIED_MAX: usize = 1_000;
 
+/// The most proposals that raft takes while its lock is held once. Heartbeats and votes wait for that lock, and one
+/// turn of a connection thread can gather thousands of writes. The cost of a step is small beside this many.
+const PROPOSALS_PER_STEP_MAX: usize = 128;
+
 /// With cores to spare, the threads of the log and of the peers leave all but this many entries to the apply thread.
 /// A small batch is answered sooner without waking that thread.
 const ENTRIES_APPLIED_INLINE_MAX: usize = 32;
@@ -40,11 +44,16 @@ const FEW_CONNECTION_THREADS: usize = 2;
 impl Core {
     /// Passes all proposals to raft. The waiter of each proposal gets an answer by the proposal's deadline.
     pub fn propose_all(&self, proposals: &mut Vec<Proposal<Waiter>>) {
-        self.with_raft(|raft, _, output| raft.propose(proposals.drain(..), output));
+        let steps = proposals.len().div_ceil(PROPOSALS_PER_STEP_MAX);
+        let mut left = proposals.drain(..);
+        for _ in 0..steps {
+            self.with_raft(|raft, _, output| raft.propose(left.by_ref().take(PROPOSALS_PER_STEP_MAX), output));
+        }
+
         // Proposals are left over if the member has failed, because it then runs no raft step.
-        if !proposals.is_empty() {
+        if left.len() > 0 {
             let mut outputs = Outputs::default();
-            outputs.raft.in_doubt.extend(proposals.drain(..).map(|proposal| (proposal.waiter, InDoubt::Stopped)));
+            outputs.raft.in_doubt.extend(left.map(|proposal| (proposal.waiter, InDoubt::Stopped)));
             self.deliver(outputs);
         }
     }
