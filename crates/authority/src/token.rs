@@ -18,7 +18,8 @@ const PREFIX: &str = "kvorum1-";
 /// Tells a token that was cut off or mistyped from one that a cluster rejects.
 const CHECKSUM_BYTES: usize = 4;
 
-/// After the prefix, this many digits reach far into the secret. No label of a host name is that long.
+/// A text with this many digits after the prefix shows more than half of the secret. With the prefix, that is longer
+/// than any label of a host name.
 const REVEALING_DIGITS_MIN: usize = 56;
 
 pub type Secret = [u8; 16];
@@ -63,7 +64,8 @@ impl Token {
     /// Whether `text` has a token, or enough of one that it must not be printed.
     pub fn is_revealed_by(text: &str) -> bool {
         let digits_from = |start: usize| text[start + PREFIX.len()..].chars().take_while(is_digit).count();
-        text.match_indices(PREFIX).any(|(start, _)| digits_from(start) >= REVEALING_DIGITS_MIN)
+        let has_beginning = text.match_indices(PREFIX).any(|(start, _)| digits_from(start) >= REVEALING_DIGITS_MIN);
+        has_beginning || Self::find_in(text).is_ok()
     }
 
     fn decode(digits: &str) -> Option<Self> {
@@ -118,6 +120,13 @@ mod tests {
     fn the_beginning_of_a_token_reveals_it_but_a_host_name_does_not() {
         assert!(Token::is_revealed_by(&format!("--name={}", &token().to_string()[..70])));
         assert!(!Token::is_revealed_by(&format!("https://{PREFIX:a<63}.example.com:2380")));
+    }
+
+    #[test]
+    fn a_token_that_is_broken_into_short_lines_is_revealed() {
+        let text = token().to_string();
+        let (start, end) = text.split_at(40);
+        assert!(Token::is_revealed_by(&format!("{start}\n{end}")));
     }
 
     #[test]
