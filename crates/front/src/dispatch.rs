@@ -29,7 +29,7 @@ use crate::services::keep_alive::KeepAlive;
 use crate::services::kv::{Kv, exactly_once};
 use crate::services::lease;
 use crate::services::parts::Parts;
-use crate::services::routes::{CompositeMethod, Route, StreamMethod, TaskMethod, WatchMethod};
+use crate::services::routes::{CompositeMethod, LeaseWriteMethod, Route, StreamMethod, TaskMethod, WatchMethod};
 use crate::services::watch::{Watch, WatchStreams};
 use crate::services::{auth, cluster, election, health, keys, lock, maintenance, range_stream, snapshot};
 use crate::thread::{CallContext, LeaderCheck};
@@ -181,6 +181,10 @@ impl Dispatcher {
             Route::Auth(method) => self.spawn_answer(call, respond, async move |this, call, account| {
                 auth::answer(&this.context.core, method, call, account, message).await
             }),
+            Route::LeaseWrite(method) => self.spawn_answer(call, respond, async move |this, call, _| match method {
+                LeaseWriteMethod::LeaseGrant => lease::grant(&this.context.core, call, message).await,
+                LeaseWriteMethod::LeaseRevoke => lease::revoke(&this.context.core, call, message).await,
+            }),
             Route::Task(method) => {
                 self.spawn_answer(call, respond, async move |this, call, account| {
                     this.answer(method, call, account, message).await
@@ -295,8 +299,6 @@ impl Dispatcher {
         let diagnostics = Diagnostics { core, dialer, answers, has_password: call.credentials.has_password() };
 
         match method {
-            T::LeaseGrant => lease::grant(core, call, message).await,
-            T::LeaseRevoke => lease::revoke(core, call, message).await,
             T::LeaseTimeToLive => {
                 lease::time_to_live(core, callers, dialer, long_key_list_turn, call, account, message).await
             }
@@ -362,7 +364,7 @@ impl Dispatcher {
             Route::Stream(method) => {
                 tokio::task::spawn_local(Rc::clone(self).serve_stream(method, call, messages, respond));
             }
-            Route::Kv(_) | Route::Auth(_) | Route::Composite(_) | Route::Task(_) => {
+            Route::Kv(_) | Route::Auth(_) | Route::Composite(_) | Route::LeaseWrite(_) | Route::Task(_) => {
                 respond.fail(&unimplemented(call.method));
             }
         }

@@ -44,9 +44,13 @@ routes! {
     /// The unary methods that are implemented with calls of other methods, their [parts](super::parts).
     Composite(CompositeMethod) { Lock, Unlock, Campaign, Proclaim, Leader, Resign }
 
+    /// The writes of the Lease service. Thousands of them can wait for the log, and a task is as large as the largest
+    /// handler of its route, so they have a route of their own.
+    LeaseWrite(LeaseWriteMethod) { LeaseGrant, LeaseRevoke }
+
     /// All other unary methods. Each call runs in a task of its own.
     Task(TaskMethod) {
-        LeaseGrant, LeaseRevoke, LeaseTimeToLive, LeaseLeases,
+        LeaseTimeToLive, LeaseLeases,
         MemberAdd, MemberList, MemberPromote, MemberRemove, MemberUpdate,
         Alarm, Defragment, Downgrade, Hash, HashKv, MoveLeader, Status,
         HealthCheck, HealthList,
