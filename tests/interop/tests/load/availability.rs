@@ -68,6 +68,6 @@ fn a_member_that_is_cut_off_costs_gos_client_calls_and_executes_no_write_twice()
     assert!(!costs[0].clients[0].failures.is_empty(), "{costs:#?}");
     for cost in &costs {
         let twice = cost.clients.iter().chain(&cost.behind_proxy).map(|losses| losses.executed_twice);
-        assert_eq!(Vec::from_iter(twice), [0; 3], "{costs:#?}");
+        assert_eq!(Vec::from_iter(twice), [0; 4], "{costs:#?}");
     }
 }
