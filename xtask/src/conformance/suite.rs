@@ -12,6 +12,10 @@ use std::time::Duration;
 
 use kvorum_testkit::{Folder, tools};
 
+/// Tests whose names begin like this run `etcd --version`, and then skip themselves if the goroutine that has read its
+/// output still exists. On one thread, that goroutine ends before the test goes on. The members keep all processors.
+const ON_ONE_THREAD: &str = "TestDowngrade";
+
 pub struct Suite {
     program: PathBuf,
     /// Links to the files that the tests use, laid out like etcd's repository.
@@ -65,6 +69,9 @@ impl Suite {
         let mut command = isolated(&self.program);
         command.args(["-test.v=test2json", "-test.run", &format!("^{test}$")]);
         command.arg(format!("-test.timeout={}s", time_max.as_secs()));
+        if test.starts_with(ON_ONE_THREAD) {
+            command.arg("-test.cpu=1");
+        }
         command.current_dir(&folder).env("TMPDIR", temporary.path());
         let status = command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).status()?;
         Ok((status, String::from_utf8_lossy(&fs::read(log)?).into_owned()))
