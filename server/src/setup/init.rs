@@ -34,7 +34,7 @@ const AUTHORITY: Flag =
 /// How long a former member may take to accept a connection, before it counts as stopped.
 const FORMER_MEMBER_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// `init` itself tells `kvorumutl snapshot restore` which member to write, and where. Those flags begin like these.
+/// Prefixes of the `kvorumutl snapshot restore` flags that users may not pass: `init` chooses the member and paths.
 const OWN_TOOL_FLAGS: [&str; 5] = ["--name", "--data-dir", "--wal-dir", "--initial-", "--to-snapshot"];
 
 const NEW_TOKEN: &str = "`kvorumctl token create` prints a token for `kvorum join`.";
