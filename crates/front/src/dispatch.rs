@@ -361,6 +361,10 @@ impl Dispatcher {
         respond.count_request(Purpose::Stream, if call.method == M::Observe { 2 * STREAM_BYTES } else { STREAM_BYTES });
         match Route::of(call.method) {
             Route::Watch(WatchMethod::Watch) => self.watch.begin(call, messages, respond, watches),
+            Route::Stream(method @ StreamMethod::Observe) => {
+                let account = Rc::clone(respond.account());
+                self.watch.rounds.spawn(account, Rc::clone(self).serve_stream(method, call, messages, respond));
+            }
             Route::Stream(method) => {
                 tokio::task::spawn_local(Rc::clone(self).serve_stream(method, call, messages, respond));
             }

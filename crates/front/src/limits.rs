@@ -78,6 +78,10 @@ pub const STOP_GRACE_MILLISECONDS: u64 = 2000;
 /// Requests handled on the Watch streams of one connection before the thread's other connections get a turn.
 pub const WATCH_REQUESTS_PER_TURN_MAX: usize = 256;
 
+/// Watch and Observe streams that run before the thread's other calls do. So many take a few milliseconds, and their
+/// responses still share their connections' system calls.
+pub const STREAMS_PER_ROUND: usize = 256;
+
 /// How long the client of a unary call may take to end its request after sending its message. After that, the stream is
 /// reset once the call is answered.
 pub const REQUEST_END_SECONDS_MAX: u64 = 10;

@@ -8,6 +8,7 @@
 //!   until raft answers. The [`flush_signal`] tells that there are some.
 //! - [`replies`] ends calls and counts them ([`ended_call`]); [`streams`] sends the responses of streaming calls.
 //! - [`slices`] lets small calls pass between the slices of bulk work, and [`turns`] limits how much of it runs.
+//!   [`rounds`] lets them pass between the streams of a fan-out.
 //! - [`reader_pool`] reads the database, and [`short_reads`] batches that work.
 //! - [`watch_hub`] connects the thread's watchers to the member.
 
@@ -19,6 +20,7 @@ mod proposals;
 mod reader_pool;
 mod reads;
 mod replies;
+mod rounds;
 mod short_reads;
 mod slices;
 mod streams;
@@ -37,6 +39,7 @@ pub use proposals::{Proposals, wait_for_room};
 pub use reader_pool::{on_reader_pool, read_status, timed_read};
 pub use reads::{Reads, linearize};
 pub use replies::{Replies, StreamedCall};
+pub use rounds::Rounds;
 pub use slices::{end_slice, next_slice};
 pub use streams::{ServerStream, StreamAborted, interruption, left_behind, refusal_while_left_behind};
 pub use turns::{Turn, Turns};

@@ -19,7 +19,7 @@ use crate::resources::Resources;
 use crate::services::keep_alive::KeepAlive;
 use crate::services::kv::Kv;
 use crate::services::watch::Watch;
-use crate::thread::{CallContext, Callers, FlushSignal, Proposals, Reads, Replies, attach_watch_hub};
+use crate::thread::{CallContext, Callers, FlushSignal, Proposals, Reads, Replies, Rounds, attach_watch_hub};
 use crate::transport::{Status, measure_process};
 
 /// How often the thread looks for calls whose deadline has passed.
@@ -50,7 +50,7 @@ pub fn start(
     spawn(core, evict_when_overrun(Rc::clone(&kv), Rc::clone(&hub), Rc::clone(accounts)));
     spawn(core, report_when_wanted(Rc::clone(&context), Rc::clone(&hub)));
 
-    let watch = Rc::new(Watch { context: Rc::clone(&context), hub });
+    let watch = Rc::new(Watch { context: Rc::clone(&context), hub, rounds: Rounds::start() });
     let renewal_forwarder = Arc::clone(&resources.renewal_forwarder);
     let groups = Semaphore::new(RENEWAL_GROUPS_PER_THREAD);
     let keep_alive = KeepAlive { context: Rc::clone(&context), renewal_forwarder, groups };

@@ -11,7 +11,6 @@ use super::outbox::{Outbox, OutboxReceiver, OutboxShared, outbox};
 use super::publisher::{PublisherShared, ThreadQueue};
 use super::slices::SliceCache;
 use super::state::HubState;
-use super::wakeups::Wakeups;
 use super::{HeaderSource, HistorySource, PROGRESS_INTERVAL_MIN, WatchConfig, WatchPermits};
 
 /// The watch state of one connection thread, shared by the thread's streams and the tasks that deliver events.
@@ -69,14 +68,12 @@ impl WatchHub {
     ) -> Rc<Self> {
         config.progress_interval = config.progress_interval.max(PROGRESS_INTERVAL_MIN);
         let catch_up = Rc::new(CatchUpSignal::default());
-        let own_queue = Arc::clone(&queue);
         let outbox = Rc::new(OutboxShared {
             limits: config.limits.clone(),
             thread_bytes: Cell::new(0),
             thread_bytes_max: Cell::new(config.limits.thread_bytes),
             counters: Arc::clone(&queue.counters),
             catch_up: Rc::clone(&catch_up),
-            wakeups: Wakeups::new(move || own_queue.wake.notify_one()),
         });
         let state = HubState::new(config, header, permits, Arc::clone(&shared), Arc::clone(&queue), Rc::clone(&outbox));
         let state = RefCell::new(state);
@@ -138,9 +135,8 @@ impl Drop for WatchHub {
 async fn deliver_published(inner: Rc<Inner>) {
     loop {
         assert!(!inner.is_broken.get(), "a panic left the watch state of this thread inconsistent");
-        inner.outbox.wakeups.begin_round();
         let more = inner.state.borrow_mut().deliver_turn();
-        if more || inner.outbox.wakeups.has_waiting() {
+        if more {
             tokio::task::yield_now().await;
         } else {
             inner.queue.wake.notified().await;

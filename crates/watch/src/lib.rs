@@ -33,7 +33,6 @@ mod store_history;
 mod stream;
 #[cfg(test)]
 mod tests;
-mod wakeups;
 
 pub use history::{HistoryFailure, HistoryFuture, HistorySource, HistoryWindow, PreviousRequest, SliceRequest};
 pub use hub::WatchHub;

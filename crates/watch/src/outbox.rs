@@ -19,7 +19,6 @@ use tokio::sync::Notify;
 use super::history::HistoryFailure;
 use super::pin::PinnedHistory;
 use super::publisher::ThreadCounters;
-use super::wakeups::Wakeups;
 use super::{WatchLimits, catch_up::CatchUpSignal};
 use std::sync::Arc;
 
@@ -59,7 +58,6 @@ pub(super) struct OutboxShared {
     pub(super) thread_bytes_max: Cell<usize>,
     pub(super) counters: Arc<ThreadCounters>,
     pub(super) catch_up: Rc<CatchUpSignal>,
-    pub(super) wakeups: Wakeups,
 }
 
 impl OutboxShared {
@@ -178,7 +176,7 @@ impl OutboxState {
 
     fn wake_receiver(&mut self) {
         if let Some(waker) = self.receiver_waker.take() {
-            self.shared.wakeups.wake(waker);
+            waker.wake();
         }
     }
 

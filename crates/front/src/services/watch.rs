@@ -21,7 +21,7 @@ use kvorum_watch::{OutboxReceiver, Retries, StreamEnd, WatchGate, WatchHub, Watc
 use tokio::sync::oneshot;
 
 use crate::limits::{STREAM_BYTES, WATCH_REQUESTS_PER_TURN_MAX};
-use crate::thread::{CallContext, interruption, left_behind, refusal_while_left_behind};
+use crate::thread::{CallContext, Rounds, interruption, left_behind, refusal_while_left_behind};
 use crate::transport::{Call, MessageReader, Responder, Status, StreamResponder, decode_streamed};
 
 /// The request halves of one connection's Watch streams. The connection's task reads them at the end of the turn in
@@ -158,12 +158,14 @@ impl Drop for StreamMemory {
 pub struct Watch {
     pub context: Rc<CallContext>,
     pub hub: Rc<WatchHub>,
+    pub rounds: Rc<Rounds>,
 }
 
 impl Watch {
     /// Starts a Watch stream, which lasts until the client disconnects, or the member stops or is left behind.
     pub fn begin(self: &Rc<Self>, call: Call, messages: MessageReader, respond: Responder, streams: &WatchStreams) {
-        let memory = StreamMemory::new(respond.account(), call.method);
+        let account = Rc::clone(respond.account());
+        let memory = StreamMemory::new(&account, call.method);
         let Some(stream) = respond.stream_of(self.context.core.history_name()) else { return };
         let (outbox, receiver) = self.hub.outbox(call.client);
         let caller_identity: CallerIdentity = Rc::new(RefCell::new(Ok(None)));
@@ -193,7 +195,7 @@ impl Watch {
             drop(ended.send(end));
         }));
         self.context.replies.count_stream(&call, None, &Load::ONE_CALL);
-        tokio::task::spawn_local(Rc::clone(self).respond_from(call, caller_identity, stream, receiver, end));
+        self.rounds.spawn(account, Rc::clone(self).respond_from(call, caller_identity, stream, receiver, end));
     }
 
     /// Sends the outbox's responses, and finally the stream's status.

@@ -1,14 +1,12 @@
 //! Tests of streams under load and when they end: slow clients, many watchers, fragments, progress notifications,
 //! failures.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_api::etcdserverpb::WatchCreateRequest;
 
-use super::super::wakeups::WAKEUPS_PER_ROUND;
 use super::super::{StreamEnd, WatchConfig, WatchLimits};
 use super::world::*;
 
@@ -59,37 +57,6 @@ fn watchers_of_a_slow_client_read_history_and_catch_up() {
             assert_eq!(world.hub.lagging(10), []);
             assert_eq!(world.publisher.statistics().pending_events, 0);
         }
-    });
-}
-
-#[test]
-fn other_tasks_run_between_the_streams_that_one_event_wakes() {
-    run(|| async {
-        let world = World::new(WatchConfig::default());
-        let (streams, served) = (10 * WAKEUPS_PER_ROUND, Rc::new(Cell::new(0)));
-        for _ in 0..streams {
-            let (mut client, served) = (world.client(), Rc::clone(&served));
-            client.watched(create("a")).await;
-            tokio::task::spawn_local(async move {
-                client.next().await;
-                served.update(|served| served + 1);
-            });
-        }
-        settle().await;
-
-        world.put("a", "1");
-        // In a task, because the test's own future does not wait in the thread's queue.
-        let other_call = tokio::task::spawn_local(async move {
-            let mut at_once = Vec::new();
-            for _ in 0..100 {
-                tokio::task::yield_now().await;
-                at_once.push(served.take());
-            }
-            at_once
-        });
-        let at_once = other_call.await.unwrap();
-        assert_eq!(at_once.iter().sum::<usize>(), streams);
-        assert!(at_once.iter().all(|served| *served <= 2 * WAKEUPS_PER_ROUND), "{at_once:?}");
     });
 }
 
