@@ -40,6 +40,8 @@ pub struct Account {
     held: [Cell<usize>; Purpose::COUNT],
     holdings: [Arc<Holding>; Pool::ALL.len()],
     grants: [Grants; Pool::ALL.len()],
+    /// See [`Self::count_ungranted`].
+    counted_ungranted_bytes: Cell<usize>,
     /// The size of the unread watch events. It is not part of `held`, because connections share large values.
     unread_event_bytes: Cell<usize>,
     /// The requests that are not read because they wait for a grant.

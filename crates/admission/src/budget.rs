@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::holdings::{Pool, Purpose, call_bytes};
+use crate::holdings::{Pool, Purpose, SizeClass, call_bytes};
 use crate::log_window::LogWindow;
 use crate::measurement::{Measurement, StoreMemory};
 use crate::parameters::{FLOOR_PARTS, HOLDING_PER_FREE_BYTE, INDEX_BYTES_PER_LOGGED_BYTE, STAGE_BYTES_MIN};
@@ -46,6 +46,8 @@ pub struct Budget {
     log: LogRoom,
     pub(crate) guard: OverrunGuard,
     pub(crate) held: Apart<[AtomicUsize; Purpose::COUNT]>,
+    /// What the connections of each class hold together without a grant.
+    pub(crate) ungranted_by_class: Apart<[AtomicUsize; SizeClass::COUNT]>,
     pools: [PoolState; Pool::ALL.len()],
     pub(crate) reports: Reports,
 }
@@ -80,6 +82,7 @@ impl Budget {
             log: LogRoom::default(),
             guard: OverrunGuard::new(threads),
             held: Apart::default(),
+            ungranted_by_class: Apart::default(),
             pools: Default::default(),
             reports: Reports::new(threads),
         };

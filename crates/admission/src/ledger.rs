@@ -43,13 +43,15 @@ pub(crate) struct Ledger {
     by_purpose: [Part; Purpose::COUNT],
     /// For each [`Pool`], what the connections hold whose whole holding is of one class. Small holdings are left out.
     by_class: [[Part; SizeClass::COUNT]; Pool::ALL.len()],
+    ungranted_by_class: [Part; SizeClass::COUNT],
 }
 
 impl Ledger {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
         // What all threads have not published must be small beside the smallest pool.
         let block_bytes = (STAGE_BYTES_MIN as usize / 2 / budget.threads()).min(LARGE_MESSAGE_BYTES_MIN);
-        Self { budget, block_bytes, by_purpose: Default::default(), by_class: Default::default() }
+        let (by_purpose, by_class, ungranted_by_class) = Default::default();
+        Self { budget, block_bytes, by_purpose, by_class, ungranted_by_class }
     }
 
     #[inline]
@@ -87,6 +89,15 @@ impl Ledger {
             resize(to_class, 0, to);
             resize(from_class, from, 0);
         }
+    }
+
+    /// Records a change of what one connection holds without a grant.
+    pub(crate) fn resize_ungranted(&self, from: usize, to: usize) {
+        let resize = |SizeClass(class), from, to| {
+            self.ungranted_by_class[class].resize(from, to, &self.budget.ungranted_by_class[class], self.block_bytes);
+        };
+        resize(SizeClass::of(to), 0, to);
+        resize(SizeClass::of(from), from, 0);
     }
 
     /// Makes the member's totals exact, as far as this thread is concerned.

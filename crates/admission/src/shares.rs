@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::measurement::Measurement;
-use crate::parameters::{CONNECTION_BYTES, CONNECTIONS_MIN, HOLDING_PER_FREE_BYTE};
+use crate::parameters::{CONNECTION_BYTES, CONNECTIONS_MIN};
 use crate::plan::MemoryPlan;
 use crate::rules::Rule;
 
@@ -44,8 +44,6 @@ pub(crate) struct Shares {
     pub(crate) calls: Figure,
     /// What calls may hold by the measurement alone. It leaves half a margin for the reads that need no grant.
     pub(crate) measured_calls: Figure,
-    /// A connection whose calls hold less than this is not what fills the memory, so none of them is rejected.
-    pub(crate) blameless_calls: Figure,
     /// The limit for streams and watchers, once the calls have given way.
     pub(crate) streams: Figure,
     /// The part of `streams` that they may take before the next measurement.
@@ -129,10 +127,8 @@ impl Shares {
         // large index, calls may borrow what the reserve has below the ceiling. Transfers are left to the measurement,
         // because each connection counts the events that it shares with others.
         let counted = plan.calls(measured.fixed_bytes()).max(plan.reserve() - plan.margin()) + now.transfer_bytes;
-        let calls = now.share(now.call_bytes, plan.ceiling()).min(counted);
-        self.calls.set(calls);
+        self.calls.set(now.share(now.call_bytes, plan.ceiling()).min(counted));
         self.measured_calls.set((now.call_bytes + plan.ceiling()).saturating_sub(now.used_bytes() + plan.margin() / 2));
-        self.blameless_calls.set(calls / measured.connections.max(1) / HOLDING_PER_FREE_BYTE as u64);
     }
 
     /// Calls give way to what stays, so a flood of them does not keep watches out. But calls need time to end, so

@@ -87,6 +87,7 @@ fn simulate(mix: Mix) -> Rc<Member> {
     let budget = &member.budget;
     assert_eq!((budget.call_bytes(), budget.stream_bytes(), budget.granted(Pool::Log)), (0, 0, 0), "{:?}", member.mix);
     assert!(Pool::ALL.iter().all(|pool| budget.pool(*pool).by_class.iter().all(|bytes| bytes.load(Relaxed) == 0)));
+    assert!(budget.ungranted_by_class.iter().all(|bytes| bytes.load(Relaxed) == 0));
     member
 }
 
@@ -127,6 +128,19 @@ fn slow_watchers_cost_no_listing_client_its_connection() {
     });
     let member = simulate(mix);
     assert_eq!((member.fault(), member.have_floods_ended.get(), member.has_refused.get()), (None, true, false));
+}
+
+/// The importing connection holds more than any other, but the crowd is what fills the memory.
+#[test]
+fn a_crowd_gets_no_call_of_an_import_rejected() {
+    let mix = Mix::plain(mix::Call::Put { bytes: 100_000, growth: 0 }, 1_500, 1).with(|mix| {
+        (mix.index_bytes, mix.floods[0].rounds) = (120 * mix::MIB, 3);
+        let call = mix::Call::Put { bytes: 400_000, growth: 0 };
+        mix.floods.push(mix::Flood { call, connections: 1, streams: 8, rounds: 20, ..mix.floods[0] });
+        mix.floods[0].delay = std::time::Duration::from_millis(50);
+    });
+    let member = simulate(mix);
+    assert_eq!((member.fault(), member.rejected_floods.take()), (None, [0].into()));
 }
 
 /// Each of these has broken an earlier form of the rules.

@@ -155,6 +155,7 @@ impl Charge {
             let from = (grants.counted_in.replace(class), holding + before - bytes);
             account.all.ledger.resize_holding(pool, from, (class, holding));
         }
+        account.count_ungranted();
 
         // Memory that needs no grant takes the room of grants.
         if bytes < before {

@@ -1,8 +1,10 @@
 //! When a call gets "too many requests" instead of waiting. The rule is that of grants, but for single connections and
 //! for the memory that no grant covers: **the less is free, the less a connection may hold**.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::{Account, Charge};
-use crate::holdings::{Pool, Purpose};
+use crate::holdings::{Pool, Purpose, SizeClass};
 use crate::parameters::{
     CONNECTION_BYTES_MAX, HOLDING_PER_FREE_BYTE, LARGE_MESSAGE_BYTES_MIN, MODEST_BYTES, SMALL_HOLDING_BYTES,
 };
@@ -41,15 +43,29 @@ pub enum SortRejection {
 
 impl Account {
     /// Whether the connection holds so much memory that its further calls are rejected.
+    ///
+    /// As in an eviction, a flood pays for itself: connections of one size class are spared while they together hold
+    /// little of the memory for calls.
     #[inline]
     pub fn is_full(&self) -> bool {
+        let (bytes, budget) = (self.counted_ungranted_bytes.get(), self.budget());
+        let class_bytes = || budget.ungranted_by_class[SizeClass::of(bytes).0].load(Relaxed);
+        let is_to_blame = is_too_much(bytes, || budget.free_for_calls())
+            && class_bytes() >= budget.shares.calls.bytes() / (2 * HOLDING_PER_FREE_BYTE);
+        self.is_at_cap() || (is_to_blame && Rule::FullConnectionsAreRejected.is_on())
+    }
+
+    /// Tells the ledger what the connection holds without a grant, unless that is too little for a rejection.
+    #[inline]
+    pub(super) fn count_ungranted(&self) {
         // What the member has granted or is working on is not the client's fault.
         let [call, transfer, ..] = self.held();
-        let granted_bytes = self.grants[Pool::Memory as usize].bytes.get();
-        let (bytes, budget) = (call + transfer.saturating_sub(granted_bytes), self.budget());
-        let is_to_blame =
-            is_too_much(bytes, || budget.free_for_calls()) && bytes >= budget.shares.blameless_calls.bytes();
-        self.is_at_cap() || (is_to_blame && Rule::FullConnectionsAreRejected.is_on())
+        let bytes = call + transfer.saturating_sub(self.grants[Pool::Memory as usize].bytes.get());
+        let bytes = if bytes >= LARGE_MESSAGE_BYTES_MIN { bytes } else { 0 };
+        let before = self.counted_ungranted_bytes.replace(bytes);
+        if bytes != before {
+            self.all.ledger.resize_ungranted(before, bytes);
+        }
     }
 
     /// Whether a request that has arrived without a grant must be dropped, although the connection may not be full.

@@ -61,6 +61,7 @@ impl Accounts {
             held: Default::default(),
             holdings: Default::default(),
             grants: Default::default(),
+            counted_ungranted_bytes: Cell::default(),
             unread_event_bytes: Cell::default(),
             paused_streams: Cell::default(),
             backlog_bytes: Cell::default(),

@@ -68,7 +68,10 @@ async fn flood_from(member: Rc<Member>, address: u8, flood: Flood) {
             for _ in 0..flood.rounds {
                 let result = connection.call(flood.call).await;
                 member.has_refused.update(|has_refused| has_refused || result.is_err());
-                member.check(may_fail || result != Err(Failure::TooManyRequests), Fault::OrdinaryLoadFailed);
+                if result == Err(Failure::TooManyRequests) {
+                    member.rejected_floods.borrow_mut().insert(address);
+                    member.check(may_fail, Fault::OrdinaryLoadFailed);
+                }
             }
         };
         let calls = async {

@@ -1,6 +1,7 @@
 //! The simulated member: the tasks that the server runs around the budget, its network, and its log.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub(super) struct Member {
     has_alarm: Cell<bool>,
     /// Whether a call of a flood has been rejected, or its connection was closed or not accepted.
     pub(super) has_refused: Cell<bool>,
+    /// The places of the floods that have got "too many requests".
+    pub(super) rejected_floods: RefCell<BTreeSet<u8>>,
     pub(super) have_floods_ended: Cell<bool>,
     fault: Cell<Option<Fault>>,
     failed: Notify,
@@ -80,6 +83,7 @@ impl Member {
             disk_stall_end: Cell::default(),
             has_alarm: Cell::default(),
             has_refused: Cell::default(),
+            rejected_floods: RefCell::default(),
             have_floods_ended: Cell::default(),
             fault: Cell::default(),
             failed: Notify::new(),
