@@ -40,8 +40,10 @@ pub struct Account {
     held: [Cell<usize>; Purpose::COUNT],
     holdings: [Arc<Holding>; Pool::ALL.len()],
     grants: [Grants; Pool::ALL.len()],
-    /// See [`Self::count_ungranted`].
-    counted_ungranted_bytes: Cell<usize>,
+    /// What the connection holds without a grant, and the class whose total includes that.
+    ungranted: Cell<(SizeClass, usize)>,
+    /// The grants for which its calls wait.
+    awaited_bytes: Cell<usize>,
     /// The size of the unread watch events. It is not part of `held`, because connections share large values.
     unread_event_bytes: Cell<usize>,
     /// The requests that are not read because they wait for a grant.

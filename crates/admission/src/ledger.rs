@@ -92,12 +92,12 @@ impl Ledger {
     }
 
     /// Records a change of what one connection holds without a grant.
-    pub(crate) fn resize_ungranted(&self, from: usize, to: usize) {
+    pub(crate) fn resize_ungranted(&self, (from_class, from): (SizeClass, usize), (to_class, to): (SizeClass, usize)) {
         let resize = |SizeClass(class), from, to| {
             self.ungranted_by_class[class].resize(from, to, &self.budget.ungranted_by_class[class], self.block_bytes);
         };
-        resize(SizeClass::of(to), 0, to);
-        resize(SizeClass::of(from), from, 0);
+        resize(to_class, 0, to);
+        resize(from_class, from, 0);
     }
 
     /// Makes the member's totals exact, as far as this thread is concerned.

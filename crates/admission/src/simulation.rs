@@ -130,17 +130,19 @@ fn slow_watchers_cost_no_listing_client_its_connection() {
     assert_eq!((member.fault(), member.have_floods_ended.get(), member.has_refused.get()), (None, true, false));
 }
 
-/// The importing connection holds more than any other, but the crowd is what fills the memory.
+/// The crowd is what fills the memory, whether an importing connection holds as much as one of them or more.
 #[test]
 fn a_crowd_gets_no_call_of_an_import_rejected() {
-    let mix = Mix::plain(mix::Call::Put { bytes: 100_000, growth: 0 }, 1_500, 1).with(|mix| {
-        (mix.index_bytes, mix.floods[0].rounds) = (120 * mix::MIB, 3);
-        let call = mix::Call::Put { bytes: 400_000, growth: 0 };
-        mix.floods.push(mix::Flood { call, connections: 1, streams: 8, rounds: 20, ..mix.floods[0] });
-        mix.floods[0].delay = std::time::Duration::from_millis(50);
-    });
-    let member = simulate(mix);
-    assert_eq!((member.fault(), member.rejected_floods.take()), (None, [0].into()));
+    for streams in [1, 8] {
+        let mix = Mix::plain(mix::Call::Put { bytes: 100_000, growth: 0 }, 1_500, 1).with(|mix| {
+            (mix.index_bytes, mix.floods[0].rounds) = (120 * mix::MIB, 3);
+            let call = mix::Call::Put { bytes: 400_000, growth: 0 };
+            mix.floods.push(mix::Flood { call, connections: 8 / streams, streams, rounds: 20, ..mix.floods[0] });
+            mix.floods[0].delay = std::time::Duration::from_millis(50);
+        });
+        let member = simulate(mix);
+        assert_eq!((member.fault(), member.rejected_floods.take()), (None, [0].into()), "{streams} streams");
+    }
 }
 
 /// Each of these has broken an earlier form of the rules.

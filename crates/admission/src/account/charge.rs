@@ -59,6 +59,7 @@ impl Account {
     fn wait(self: &Rc<Self>, pool: Pool, bytes: usize) -> Wait {
         let ticket = Ticket::new(pool, bytes, self.caller, Arc::clone(&self.holdings[pool as usize]));
         self.budget().enqueue(&ticket);
+        self.awaited_bytes.update(|awaited| awaited + bytes);
         Wait { ticket, call: self.charge(Purpose::Call, WAITING_CALL_BYTES), has_ended: false }
     }
 }
@@ -99,6 +100,7 @@ impl Future for Grant {
 
 impl Drop for Wait {
     fn drop(&mut self) {
+        self.call.account.awaited_bytes.update(|awaited| awaited - self.ticket.bytes);
         if !self.has_ended {
             self.call.account.budget().end_wait(&self.ticket);
             self.call.account.all.record_freed(self.ticket.pool);

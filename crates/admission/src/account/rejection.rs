@@ -48,10 +48,10 @@ impl Account {
     /// little of the memory for calls.
     #[inline]
     pub fn is_full(&self) -> bool {
-        let (bytes, budget) = (self.counted_ungranted_bytes.get(), self.budget());
-        let class_bytes = || budget.ungranted_by_class[SizeClass::of(bytes).0].load(Relaxed);
+        let ((class, bytes), budget) = (self.ungranted.get(), self.budget());
         let is_to_blame = is_too_much(bytes, || budget.free_for_calls())
-            && class_bytes() >= budget.shares.calls.bytes() / (2 * HOLDING_PER_FREE_BYTE);
+            && budget.ungranted_by_class[class.0].load(Relaxed)
+                >= budget.shares.calls.bytes() / (2 * HOLDING_PER_FREE_BYTE);
         self.is_at_cap() || (is_to_blame && Rule::FullConnectionsAreRejected.is_on())
     }
 
@@ -61,11 +61,14 @@ impl Account {
         // What the member has granted or is working on is not the client's fault.
         let [call, transfer, ..] = self.held();
         let bytes = call + transfer.saturating_sub(self.grants[Pool::Memory as usize].bytes.get());
-        let bytes = if bytes >= LARGE_MESSAGE_BYTES_MIN { bytes } else { 0 };
-        let before = self.counted_ungranted_bytes.replace(bytes);
-        if bytes != before {
-            self.all.ledger.resize_ungranted(before, bytes);
+        if bytes.max(self.ungranted.get().1) < LARGE_MESSAGE_BYTES_MIN {
+            return;
         }
+
+        // Each large request that waits holds one window, so only their lengths tell one flood from another.
+        let class = SizeClass::of(bytes + self.awaited_bytes.get());
+        let now = (class, if bytes >= LARGE_MESSAGE_BYTES_MIN { bytes } else { 0 });
+        self.all.ledger.resize_ungranted(self.ungranted.replace(now), now);
     }
 
     /// Whether a request that has arrived without a grant must be dropped, although the connection may not be full.
