@@ -65,6 +65,13 @@ impl<Client: Clone + Ord, T> FairQueue<Client, T> {
         })
     }
 
+    /// Takes the oldest item of one connection, out of turn.
+    pub fn take_of(&mut self, client: &Client, connection: usize) -> Option<T> {
+        let item = self.clients.values.get_mut(client)?.values.get_mut(&connection)?.pop_front()?;
+        self.len -= 1;
+        Some(item)
+    }
+
     /// Removes the items that `keep` rejects. A connection that loses all its items loses its place too.
     pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
         self.len = 0;

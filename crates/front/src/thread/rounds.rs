@@ -3,73 +3,87 @@
 //! A thread runs its tasks in the order in which they were woken. One event, or the end of one connection, can wake
 //! thousands of streams, and every other call of the thread would wait for all of them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
-use std::pin::pin;
+use std::net::IpAddr;
+use std::pin::Pin;
 use std::rc::Rc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
-use kvorum_admission::Account;
-use tokio::sync::Notify;
+use kvorum_admission::{Account, Caller};
+use kvorum_base::fair_queue::{Choice, FairQueue};
+use tokio::sync::{Notify, oneshot};
 
 use super::slices::end_slice;
-use super::turns::{Turn, Turns};
 use crate::limits::STREAMS_PER_ROUND;
 
+#[derive(Default)]
 pub struct Rounds {
-    turns: Rc<Turns>,
-    /// The turns of this round. They return together, when all are used.
-    used: RefCell<Vec<Turn>>,
-    all_used: Notify,
+    turns_left: Cell<usize>,
+    waiting: RefCell<FairQueue<Option<IpAddr>, oneshot::Sender<()>>>,
+    is_round_due: Notify,
 }
 
 impl Rounds {
     pub fn start() -> Rc<Self> {
-        let turns = Turns::new(STREAMS_PER_ROUND);
-        let rounds = Rc::new(Self { turns, used: RefCell::default(), all_used: Notify::new() });
-        tokio::task::spawn_local(Rc::clone(&rounds).return_turns());
+        let rounds = Rc::new(Self::default());
+        tokio::task::spawn_local(Rc::clone(&rounds).begin_rounds());
         rounds
     }
 
-    async fn return_turns(self: Rc<Self>) {
+    async fn begin_rounds(self: Rc<Self>) {
         loop {
-            self.all_used.notified().await;
+            let woken = std::iter::from_fn(|| self.waiting.borrow_mut().take(|_| Choice::Take));
+            self.turns_left.set(STREAMS_PER_ROUND - woken.take(STREAMS_PER_ROUND).count());
+            if self.waiting.borrow().is_empty() {
+                self.is_round_due.notified().await;
+            }
             end_slice().await;
-            self.used.borrow_mut().clear();
         }
     }
 
     /// Starts the task of a stream. Whenever it is woken, it waits for its connection's turn.
     pub fn spawn(self: &Rc<Self>, account: Rc<Account>, stream: impl Future<Output = ()> + 'static) {
+        // A stream needs a turn to end. So each new one gives a turn to an older one, or canceled ones would pile up.
+        let (Caller { address, connection }, mut waiting) = (account.caller, self.waiting.borrow_mut());
+        drop(waiting.take_of(&address, connection).or_else(|| waiting.take(|_| Choice::Take)));
+
         let (rounds, mut stream) = (Rc::clone(self), Box::pin(stream));
-        tokio::task::spawn_local(async move {
-            let mut turn = pin!(rounds.use_turn(&account));
-            poll_fn(|context| {
-                match turn.as_mut().poll(context) {
-                    Poll::Ready(()) => turn.set(rounds.use_turn(&account)),
-                    // An eviction must free memory at once.
-                    Poll::Pending if account.is_closed() => {}
-                    Poll::Pending => return Poll::Pending,
-                }
-                stream.as_mut().poll(context)
-            })
-            .await;
-        });
+        let (mut has_begun, mut turn) = (false, None);
+        tokio::task::spawn_local(poll_fn(move |context| {
+            // An eviction must free memory at once. It wakes only streams that have begun.
+            if std::mem::replace(&mut has_begun, true) && !account.is_closed() {
+                std::task::ready!(rounds.poll_turn(account.caller, &mut turn, context));
+            }
+            stream.as_mut().poll(context)
+        }));
     }
 
-    async fn use_turn(&self, account: &Account) {
-        let turn = self.turns.take(account).await;
-        let mut used = self.used.borrow_mut();
-        used.push(turn);
-        if used.len() == STREAMS_PER_ROUND {
-            self.all_used.notify_one();
+    /// `turn` is the stream's place in the queue. Its turn has come when the sender is dropped.
+    fn poll_turn(
+        &self,
+        caller: Caller,
+        turn: &mut Option<oneshot::Receiver<()>>,
+        context: &mut Context<'_>,
+    ) -> Poll<()> {
+        if let (None, Some(left)) = (&turn, self.turns_left.get().checked_sub(1)) {
+            self.turns_left.set(left);
+            return Poll::Ready(());
         }
+
+        let place = turn.get_or_insert_with(|| {
+            let (sender, place) = oneshot::channel();
+            self.waiting.borrow_mut().push(caller.address, caller.connection, sender);
+            self.is_round_due.notify_one();
+            place
+        });
+        Pin::new(place).poll(context).map(|_| *turn = None)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use futures_util::FutureExt;
 
     use super::*;
 
@@ -110,5 +124,31 @@ mod tests {
             assert!(quiet_place.get() <= 2 * STREAMS_PER_ROUND, "{quiet_place:?}");
         });
         tasks.run_until(other_call).await.expect("no panic");
+    }
+
+    #[tokio::test]
+    async fn streams_end_as_fast_as_their_connection_opens_them() {
+        let accounts = crate::test_account::thread();
+        let tasks = tokio::task::LocalSet::new();
+        let opening = tasks.spawn_local(async move {
+            let rounds = Rounds::start();
+            for account in (0..100).map(|_| accounts.open(None)) {
+                rounds.spawn(account, async {
+                    loop {
+                        end_slice().await;
+                    }
+                });
+            }
+
+            let (account, open) = (accounts.open(None), Rc::new(()));
+            for _ in 0..50 {
+                for open in std::iter::repeat_n(Rc::clone(&open), 2 * STREAMS_PER_ROUND) {
+                    rounds.spawn(Rc::clone(&account), end_slice().map(|()| drop(open)));
+                }
+                end_slice().await;
+            }
+            assert!(Rc::strong_count(&open) <= 8 * STREAMS_PER_ROUND, "{} streams", Rc::strong_count(&open));
+        });
+        tasks.run_until(opening).await.expect("no panic");
     }
 }

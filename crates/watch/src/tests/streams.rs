@@ -1,7 +1,6 @@
 //! Tests of streams under load and when they end: slow clients, many watchers, fragments, progress notifications,
 //! failures.
 
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
