@@ -102,10 +102,13 @@ impl Ledger {
 
     /// Makes the member's totals exact, as far as this thread is concerned.
     pub(crate) fn publish(&self) {
-        self.by_purpose.iter().zip(self.budget.held.iter()).for_each(|(part, total)| part.publish(total));
-        for (pool, parts) in Pool::ALL.into_iter().zip(&self.by_class) {
-            let totals = self.budget.pool(pool).by_class.iter();
+        let publish = |parts: &[Part], totals: &[AtomicUsize]| {
             parts.iter().zip(totals).for_each(|(part, total)| part.publish(total));
+        };
+        publish(&self.by_purpose, &*self.budget.held);
+        publish(&self.ungranted_by_class, &*self.budget.ungranted_by_class);
+        for (pool, parts) in Pool::ALL.into_iter().zip(&self.by_class) {
+            publish(parts, &*self.budget.pool(pool).by_class);
         }
     }
 }

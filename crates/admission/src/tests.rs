@@ -249,11 +249,11 @@ fn a_connection_that_waits_for_the_disk_has_not_stalled() {
 #[test]
 fn only_connections_that_hold_much_are_refused() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
-    let mut held = [0, 24 * MIB, 4 * MIB, 1_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
+    let mut held = [0, 48 * MIB, 4 * MIB, 1_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
     let anonymous_bytes = PLAN.ceiling() - (171 << 20);
     let measured = Measurement { anonymous_bytes, connections: 20, ..Measurement::default() };
     held[0].account().budget().update(PLAN, &measured);
-    for (flood_mib, refused) in [(117, 0), (118, 1), (141, 1), (142, 2), (171, 2), (0, 0)] {
+    for (flood_mib, refused) in [(98, 0), (99, 1), (111, 1), (112, 2), (171, 2), (0, 0)] {
         held[0].set(flood_mib * MIB);
         assert_eq!(held.iter().filter(|charge| charge.account().is_full()).count(), refused, "{flood_mib}");
     }
@@ -275,11 +275,22 @@ fn waiting_calls_borrow_only_what_the_process_does_not_use() {
 fn a_flood_does_not_get_the_calls_of_a_modest_connection_refused() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let held = [120 * MIB, 200_000].map(|bytes| accounts.open(None).charge(Purpose::Call, bytes));
-    for (equals, expected) in [(10, [true, false]), (100, [true, true])] {
+    for (equals, expected) in [(10, [true, false]), (300, [true, true])] {
         let _crowd = Vec::from_iter((0..equals).map(|_| accounts.open(None).charge(Purpose::Call, 200_000)));
         measure(held[0].account().budget(), 0, 1_000, 235);
         assert_eq!(held.each_ref().map(|calls| calls.account().is_full()), expected, "{equals} of its size");
     }
+}
+
+#[test]
+fn crowds_of_many_sizes_are_spared_no_more_than_one_crowd() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let sizes = (0..9).flat_map(|class| std::iter::repeat_n((70_000 + class) << class, 256 >> class));
+    let held = Vec::from_iter(sizes.map(|bytes| accounts.open(None).charge(Purpose::Call, bytes)));
+    let budget = held[0].account().budget();
+    measure(budget, 0, 0, 235);
+    let spared: usize = held.iter().filter(|calls| !calls.account().is_full()).map(Charge::bytes).sum();
+    assert!((1..=budget.call_bytes() / 4).contains(&spared), "{spared} of {}", budget.call_bytes());
 }
 
 #[test]
@@ -294,7 +305,7 @@ fn waiting_requests_whose_bytes_have_not_arrived_get_no_more_than_the_plan() {
 fn replies_get_no_waiting_call_rejected_while_the_process_has_room() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let _unsent = Vec::from_iter((0..300).map(|_| accounts.open(None).charge(Purpose::Transfer, 250_000)));
-    let import = accounts.open(None).charge(Purpose::Call, 12 * MIB);
+    let import = accounts.open(None).charge(Purpose::Call, 24 * MIB);
     for (anonymous_mib, is_rejected) in [(204, false), (235, true)] {
         measure(import.account().budget(), 100, 301, anonymous_mib);
         assert_eq!(import.account().is_full(), is_rejected, "{anonymous_mib} MiB");

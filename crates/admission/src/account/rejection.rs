@@ -44,14 +44,16 @@ pub enum SortRejection {
 impl Account {
     /// Whether the connection holds so much memory that its further calls are rejected.
     ///
-    /// As in an eviction, a flood pays for itself: connections of one size class are spared while they together hold
-    /// little of the memory for calls.
+    /// As in an eviction, a flood pays for itself: the size classes that hold least are spared, up to a small part of
+    /// the memory for calls.
     #[inline]
     pub fn is_full(&self) -> bool {
         let ((class, bytes), budget) = (self.ungranted.get(), self.budget());
-        let is_to_blame = is_too_much(bytes, || budget.free_for_calls())
-            && budget.ungranted_by_class[class.0].load(Relaxed)
-                >= budget.shares.calls.bytes() / (2 * HOLDING_PER_FREE_BYTE);
+        let is_to_blame = is_too_much(bytes, || budget.free_for_calls()) && {
+            let totals = budget.ungranted_by_class.each_ref().map(|total| total.load(Relaxed));
+            let up_to_own: usize = totals.iter().filter(|total| **total <= totals[class.0]).sum();
+            up_to_own >= budget.shares.calls.bytes() / HOLDING_PER_FREE_BYTE
+        };
         self.is_at_cap() || (is_to_blame && Rule::FullConnectionsAreRejected.is_on())
     }
 
