@@ -9,6 +9,7 @@ use kvorum_api::etcdserverpb::{self as pb, request_op::Request};
 use kvorum_api::framing::frame_of;
 use kvorum_api::prost::Message;
 use kvorum_testkit::client::{key_range, put};
+use kvorum_testkit::http::metric;
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Member, Proxy, Signal};
 use kvorum_testkit::{run, tools, usage};
@@ -284,6 +285,31 @@ fn messages_of_a_web_socket() {
                     "{bytes} to {url}"
                 );
             }
+        }
+    });
+}
+
+#[test]
+fn the_budget_knows_the_memory_of_web_sockets() {
+    const SOCKETS: u64 = 400;
+    const CONNECTION_BYTES: u64 = 48 * 1024;
+    run(async {
+        for request_bytes in [100, 60_000] {
+            let servers = start(&[], &[]);
+            let used_bytes = || usage::memory(servers.member.process_id()).expect("it runs").anonymous_bytes;
+            let before = used_bytes();
+            let mut sockets = Vec::new();
+            for _ in 0..SOCKETS {
+                let mut socket = watch_by_web_socket(servers.member.url()).await;
+                let request = format!("{:request_bytes$}", r#"{"create_request":{}}"#);
+                socket.send(WebMessage::text(request)).await.expect("the request is sent");
+                assert!(matches!(socket.next().await, Some(Ok(WebMessage::Text(_)))));
+                sockets.push(socket);
+            }
+
+            let streams = metric(servers.member.url(), "kvorum_memory_streams_bytes").expect("a metric");
+            let (used, counted) = (used_bytes() - before, SOCKETS * CONNECTION_BYTES + streams as u64);
+            assert!(used <= counted, "requests of {request_bytes} bytes: {used} bytes are used, {counted} counted");
         }
     });
 }

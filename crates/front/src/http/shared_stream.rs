@@ -29,6 +29,8 @@ pub struct SharedStream {
     reading: Rc<RefCell<Reading>>,
     account: Rc<Account>,
     head_time: Duration,
+    /// What was read through this clone.
+    pub read_bytes: usize,
 }
 
 /// What the client is sending.
@@ -48,7 +50,14 @@ impl SharedStream {
     /// `head_time` limits the time from the first byte of a request until its head is complete.
     pub fn new(stream: Stream, head_time: Duration, account: Rc<Account>) -> Self {
         let reading = Rc::new(RefCell::new(Reading::Rest(Weak::new())));
-        Self { stream: Rc::new(RefCell::new(stream)), next_look: Rc::default(), reading, account, head_time }
+        Self {
+            stream: Rc::new(RefCell::new(stream)),
+            next_look: Rc::default(),
+            reading,
+            account,
+            head_time,
+            read_bytes: 0,
+        }
     }
 
     /// The head of a request is complete.
@@ -94,12 +103,13 @@ impl Drop for SharedStream {
 
 impl AsyncRead for SharedStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let stream = &mut *self.stream.borrow_mut();
+        let Self { stream, reading, account, head_time, read_bytes, .. } = self.get_mut();
+        let stream = &mut *stream.borrow_mut();
         let filled = buffer.filled().len();
-        let polled =
-            crate::transport::poll_counted_read(&self.account, &mut stream.take(READ_BYTES_MAX), context, buffer);
+        let polled = crate::transport::poll_counted_read(account, &mut stream.take(READ_BYTES_MAX), context, buffer);
+        *read_bytes = read_bytes.saturating_add(buffer.filled().len() - filled);
 
-        let mut reading = self.reading.borrow_mut();
+        let mut reading = reading.borrow_mut();
         let is_idle = matches!(&*reading, Reading::Rest(request) if request.strong_count() == 0);
         if is_idle && buffer.filled().len() > filled {
             *reading = Reading::Head(None);
@@ -107,7 +117,7 @@ impl AsyncRead for SharedStream {
         if let Reading::Head(timeout) = &mut *reading
             && polled.is_pending()
         {
-            let timeout = timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.head_time)));
+            let timeout = timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(*head_time)));
             ready!(timeout.as_mut().poll(context));
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }

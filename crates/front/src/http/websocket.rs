@@ -5,6 +5,7 @@
 //! message that is [too large for the member's memory](super::chunks) has several.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 
@@ -19,6 +20,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use http_body_util::BodyDataStream;
+use kvorum_admission::Purpose;
 use kvorum_auth::Credentials;
 use kvorum_net::pages::failure;
 use sha1::{Digest, Sha1};
@@ -34,7 +36,7 @@ use super::chunks::Framing;
 use super::context::{HttpContext, gateway_method, gateway_route, refuse};
 use super::gateway;
 use super::shared_stream::SharedStream;
-use crate::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
+use crate::limits::{WEBSOCKET_MESSAGE_BYTES_MAX, WEBSOCKET_READ_BYTES};
 use crate::transport::PortContent;
 
 /// Appended to the client's key to compute the answer (RFC 6455).
@@ -93,6 +95,7 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
     head.method = Method::POST;
     head.headers = credentials(&handshake.headers);
     let config = WebSocketConfig::default()
+        .read_buffer_size(WEBSOCKET_READ_BYTES)
         .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
         .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
     let mut socket =
@@ -106,14 +109,21 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
     let mut pending: VecDeque<Bytes> = VecDeque::new();
     let is_stream = gateway_method(head.uri.path()).is_some_and(|method| method.is_streaming());
     let mut is_inside_message = false;
+    let mut buffers = context.account.charge(Purpose::Stream, 0);
     loop {
+        // The library keeps a buffer as long as the longest frame, and another one for a message of several frames.
+        let next_message = poll_fn(|context| {
+            let polled = socket.poll_next_unpin(context);
+            buffers.set(2 * socket.get_ref().read_bytes.min(WEBSOCKET_MESSAGE_BYTES_MAX));
+            polled
+        });
         tokio::select! {
             permit = sender.reserve(), if !pending.is_empty() => match permit {
                 Ok(permit) => permit.send(Ok(pending.pop_front().expect("there is one"))),
                 // After the last request of a call, the rest is ignored.
                 Err(_) => pending.clear(),
             },
-            message = socket.next(), if pending.is_empty() => {
+            message = next_message, if pending.is_empty() => {
                 // When the client closes the socket, the call is canceled.
                 let Some(Ok(message)) = message else { return };
                 let is_close = message.is_close();

@@ -10,6 +10,7 @@ mod fan_out;
 pub mod floods;
 mod loads;
 mod scenario;
+mod web_sockets;
 
 use std::path::Path;
 use std::sync::Arc;

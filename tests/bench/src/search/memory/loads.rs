@@ -13,6 +13,7 @@ use tonic::transport::Channel;
 
 use super::calls::{STALL_TIME, connect, count_closed, creation, is_refusal, pick, unless_full, watch_many_times};
 use super::fan_out::{FanOut, campaign_behind_large_value};
+use super::web_sockets::watch_by_web_sockets;
 
 /// How long a client of the fleet waits for its reply. After its connection was closed, it may not get another one.
 const FLEET_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,6 +85,10 @@ pub enum Load {
     LeakedWatches {
         connections: usize,
     },
+    /// Clients that connect, and then all open a watch by WebSocket. Their connections may be closed.
+    WebSockets {
+        connections: usize,
+    },
     /// A burst of 1,000 lease grants.
     Grants {
         connections: usize,
@@ -120,6 +125,7 @@ impl Load {
             6 => Self::Sorts { connections: connections.min(20) },
             7 if is_stalled => Self::SmallReads { connections: 2_600, calls: 13_000 },
             7 => Self::SmallReads { connections, calls: 100_000 },
+            8 if is_stalled => Self::WebSockets { connections: 12 * connections },
             8 => Self::StalledWatches { connections },
             _ => Self::FanOut(FanOut::draw(random)),
         }
@@ -165,6 +171,7 @@ impl Load {
             }
             Self::StalledWatches { connections } => watch_without_reading(url, connections, 1).await,
             Self::LeakedWatches { connections } => leak_watches(url, connections).await,
+            Self::WebSockets { connections } => watch_by_web_sockets(url, connections).await,
             Self::Grants { connections } => {
                 let clients = Vec::from_iter((0..connections).map(|_| Client::new(url)));
                 let grant = async |one: &Client| one.lease().lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 0 }).await;
