@@ -17,6 +17,7 @@ mod tests;
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use kvorum_authority::token::Token;
 use kvorum_base::flags::HELP;
 use kvorum_client::EtcdError;
 
@@ -135,6 +136,10 @@ pub fn run(program: &'static Program, arguments: &[Word]) -> ExitCode {
             // The reader has closed the pipe.
             Err(_) => ExitCode::from(EXIT_ERROR),
         },
+        Err(failure) if [&failure.message, &failure.detail].into_iter().any(|text| Token::is_revealed_by(text)) => {
+            eprintln!("Error: a join token belongs only in `kvorum join TOKEN` and `kvorumctl token revoke TOKEN`");
+            ExitCode::from(failure.exit_code)
+        }
         Err(failure) => {
             if !failure.message.is_empty() {
                 eprintln!("Error: {}", failure.message);

@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use kvorum_authority::Digest;
+use kvorum_authority::token::Token;
 use kvorum_testkit::command::finish;
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::tools;
@@ -45,6 +47,18 @@ fn a_command_that_does_not_exist_fails() {
         run(tools::kvorum(), line).check(1, &["unknown command"]);
     }
     run(tools::kvorum(), "gateway help").check(0, &["Available Commands"]);
+}
+
+#[test]
+fn no_error_quotes_a_join_token() {
+    let token = Token::new(Digest::of(b"authority"), vec!["host:2380".to_owned()]).expect("random bytes").to_string();
+    let lines = ["@", "token @", "why @", "--@", "token create --ttl @", "member remove @", "lease revoke @"];
+    for (program, line) in lines.map(|line| (tools::kvorumctl(), line)).into_iter().chain([(tools::kvorumutl(), "@")]) {
+        let mut command = kvorum_testkit::command::of(&program);
+        command.args(line.replace('@', &token).split(' '));
+        let outcome = finish(command, "");
+        assert!(outcome.errors.contains("kvorum join TOKEN") && !outcome.errors.contains(&token), "{outcome:?}");
+    }
 }
 
 /// The command lines under `Examples:` in a command's help.
