@@ -52,11 +52,11 @@ fn a_command_that_does_not_exist_fails() {
 #[test]
 fn no_error_quotes_a_join_token() {
     let token = Token::new(Digest::of(b"authority"), vec!["host:2380".to_owned()]).expect("random bytes").to_string();
+    let server = TestServer::start();
     let lines = ["@", "token @", "why @", "--@", "token create --ttl @", "member remove @", "lease revoke @"];
-    for (program, line) in lines.map(|line| (tools::kvorumctl(), line)).into_iter().chain([(tools::kvorumutl(), "@")]) {
-        let mut command = kvorum_testkit::command::of(&program);
-        command.args(line.replace('@', &token).split(' '));
-        let outcome = finish(command, "");
+    let mut kvorumutl = kvorum_testkit::command::of(&tools::kvorumutl());
+    kvorumutl.arg(&token);
+    for outcome in lines.map(|line| server.run(&line.replace('@', &token))).into_iter().chain([finish(kvorumutl, "")]) {
         assert!(outcome.errors.contains("kvorum join TOKEN") && !outcome.errors.contains(&token), "{outcome:?}");
     }
 }

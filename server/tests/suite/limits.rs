@@ -12,7 +12,7 @@ use kvorum_testkit::client::{key_range, put};
 use kvorum_testkit::http::metric;
 use kvorum_testkit::ports::free_address;
 use kvorum_testkit::process::{Member, Proxy, Signal};
-use kvorum_testkit::{run, tools, usage};
+use kvorum_testkit::{run, tools, usage, wait};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_tungstenite::WebSocketStream;
@@ -307,9 +307,13 @@ fn the_budget_knows_the_memory_of_web_sockets() {
                 sockets.push(socket);
             }
 
-            let streams = metric(servers.member.url(), "kvorum_memory_streams_bytes").expect("a metric");
-            let (used, counted) = (used_bytes() - before, SOCKETS * CONNECTION_BYTES + streams as u64);
-            assert!(used <= counted, "requests of {request_bytes} bytes: {used} bytes are used, {counted} counted");
+            // The metric follows the budget within a second.
+            let is_counted = async || {
+                let streams = metric(servers.member.url(), "kvorum_memory_streams_bytes").expect("a metric");
+                let (used, counted) = (used_bytes() - before, SOCKETS * CONNECTION_BYTES + streams as u64);
+                if used <= counted { Ok(()) } else { Err(format!("{used} bytes are used, {counted} counted")) }
+            };
+            wait::try_until("all is counted", wait::LONG / 10, is_counted).await.expect("no memory is left out");
         }
     });
 }
