@@ -162,7 +162,7 @@ impl Budget {
 
     /// How many client connections fit.
     pub fn connections_max(&self) -> u64 {
-        if self.have_evictions_failed() { 0 } else { self.shares.connections.get() }
+        if self.have_evictions_failed() { 0 } else { self.shares.connections.get().max(self.connections_min()) }
     }
 
     pub(crate) fn threads(&self) -> usize {

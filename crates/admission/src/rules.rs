@@ -37,6 +37,8 @@ pub(crate) enum Rule {
     StalledHoldersAreClosed,
     /// Those who hold most lose their connections if the process is about to run out of memory.
     HoldersAreEvicted,
+    /// If that is not enough, even the connections that are otherwise always accepted do.
+    ConnectionsGiveWay,
     /// A thread that has taken much measures the process itself.
     ThreadsMeasure,
     /// Requests are dropped on arrival, and no connection is accepted, if evictions have not freed enough.
@@ -45,7 +47,7 @@ pub(crate) enum Rule {
 
 impl Rule {
     #[cfg(test)]
-    pub(crate) const ALL: [Self; 19] = [
+    pub(crate) const ALL: [Self; 20] = [
         Self::LargeCallsWait,
         Self::SizesAreSeparate,
         Self::CallsWaitBelowCap,
@@ -63,6 +65,7 @@ impl Rule {
         Self::LogFollowsLatency,
         Self::StalledHoldersAreClosed,
         Self::HoldersAreEvicted,
+        Self::ConnectionsGiveWay,
         Self::ThreadsMeasure,
         Self::RequestsAreDropped,
     ];

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::measurement::Measurement;
-use crate::parameters::{CONNECTION_BYTES, CONNECTIONS_MIN};
+use crate::parameters::CONNECTION_BYTES;
 use crate::plan::MemoryPlan;
 use crate::rules::Rule;
 
@@ -146,7 +146,7 @@ impl Shares {
     fn divide_for_connections(&self, now: &Situation) {
         let ceiling = (now.plan.lasting_ceiling() + now.call_bytes).min(now.plan.ceiling());
         let further = ceiling.saturating_sub(now.used_bytes()) / CONNECTION_BYTES;
-        let fitting = (now.measured.connections + further).max(CONNECTIONS_MIN);
+        let fitting = now.measured.connections + further;
         self.connections.set(if Rule::ConnectionsAreLimited.is_on() { fitting } else { u64::MAX });
     }
 

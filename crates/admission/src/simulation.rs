@@ -25,6 +25,7 @@ use tokio::task::{JoinSet, LocalSet};
 use self::member::Member;
 use self::mix::Mix;
 use crate::holdings::Pool;
+use crate::plan::MemoryPlan;
 
 /// What must not happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,8 +92,18 @@ fn simulate(mix: Mix) -> Rc<Member> {
     member
 }
 
+/// Whether a mix gets a small member killed whose keys, log and allocator have nearly reached the ceiling.
+fn is_killed_near_ceiling(mut mix: Mix) -> bool {
+    let plan = MemoryPlan { limit: 256 * mix::MIB };
+    (mix.plan, mix.threads, mix.has_tmpfs) = (plan, mix.threads.min(plan.threads_max()), false);
+    mix.index_bytes = plan.index_max(0) - mix::MIB;
+    mix.machine.program_bytes = plan.ceiling() - mix.index_bytes - 4 * mix::MIB;
+    simulate(mix).process.peak_bytes() > plan.limit
+}
+
 fn assert_no_fault(seeds: impl Iterator<Item = u64>) {
-    let faults = Vec::from_iter(seeds.filter_map(|seed| Some((seed, run(Mix::draw(seed)).0?))));
+    let fault_of = |mix: Mix| run(mix.clone()).0.or_else(|| is_killed_near_ceiling(mix).then_some(Fault::AboveLimit));
+    let faults = Vec::from_iter(seeds.filter_map(|seed| Some((seed, fault_of(Mix::draw(seed))?))));
     for (seed, fault) in faults.iter().take(5) {
         println!("KVORUM_ADMISSION_SEEDS={seed}..{}: {fault:?} with {:?}", seed + 1, Mix::draw(*seed));
     }

@@ -537,11 +537,11 @@ fn a_client_is_not_evicted_for_one_reply_beside_thousands_that_hold_a_little_les
 }
 
 #[test]
-fn the_newest_idle_connections_are_evicted_only_if_there_are_very_many() {
-    for (connections, evicted) in [(300, 0), (3_000, 128)] {
+fn the_newest_idle_connections_are_evicted_only_if_there_are_very_many_or_a_kill_is_near() {
+    for (connections, used_mib, evicted) in [(300, 244, 0), (3_000, 244, 128), (300, 245, 139), (300, 400, 0)] {
         let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
         let idle = Vec::from_iter((0..connections).map(|_| accounts.open("10.0.0.1:1".parse().ok())));
-        measure(idle[0].budget(), 0, connections, 244);
+        measure(idle[0].budget(), 0, connections, used_mib);
         evict(&accounts);
         assert_eq!(idle.iter().rev().map_while(|account| closing(account)).count(), evicted);
         assert!(idle.iter().all(|account| closing(account).is_none()));

@@ -10,8 +10,7 @@ use std::time::Duration;
 use super::{Account, Accounts};
 use crate::holdings::{Purpose, SizeClass};
 use crate::parameters::{
-    CONNECTION_BYTES, CONNECTIONS_MIN, ENDED_CALL_BYTES, MODEST_BYTES, PROGRESS_PARTS, SMALL_HOLDING_BYTES,
-    STALL_TIME_MAX,
+    CONNECTION_BYTES, ENDED_CALL_BYTES, MODEST_BYTES, PROGRESS_PARTS, SMALL_HOLDING_BYTES, STALL_TIME_MAX,
 };
 use crate::rules::Rule;
 
@@ -98,7 +97,7 @@ impl Accounts {
         holders.sort_by_key(|holder| holder.caller.connection);
 
         // Connections were accepted while they were idle, but their buffers grow with the first large request.
-        let always_accepted = CONNECTIONS_MIN as usize / budget.threads();
+        let always_accepted = budget.connections_min() as usize / budget.threads();
         let spared = budget.plan().spared() as usize / budget.threads();
         let mut by_class = [0; SizeClass::COUNT];
         let mut ranked = Vec::new();

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::Budget;
 use crate::holdings::Pool;
+use crate::parameters::{CONNECTIONS_MIN, FLOOR_PARTS};
 use crate::plan::MemoryPlan;
 use crate::rules::Rule;
 use crate::shares::Figure;
@@ -74,6 +75,16 @@ impl Budget {
     /// The bytes by which the process exceeded its ceiling at the last overrun.
     pub(crate) fn excess_bytes(&self) -> usize {
         self.guard.overrun_at_bytes.load(Relaxed).saturating_sub(self.plan().ceiling()) as usize
+    }
+
+    /// The connections that are accepted, and not evicted for their buffers, however short the memory is.
+    ///
+    /// They fit into the margin only if nothing else is in it, so most give way once half of it is used. A process that
+    /// lives beyond its limit, such as a program that embeds a member, is not about to be killed.
+    pub(crate) fn connections_min(&self) -> u64 {
+        let margin = self.plan().margin();
+        let is_last_chance = (margin / 2 + 1..=margin).contains(&(self.excess_bytes() as u64));
+        if is_last_chance && Rule::ConnectionsGiveWay.is_on() { CONNECTIONS_MIN / FLOOR_PARTS } else { CONNECTIONS_MIN }
     }
 
     /// Whether calls have used up half of the margin. That can happen because some calls outlive their evicted

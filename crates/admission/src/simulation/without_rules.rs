@@ -58,6 +58,12 @@ fn needed_for(rule: Rule) -> (Mix, Fault) {
             (Mix::plain(LARGE_GET, 300, 1).with(|mix| mix.floods[0].is_stalled = true), LargeCallStarved)
         }
         Rule::HoldersAreEvicted => (Mix::plain(Call::Watch { bytes: 200_000 }, 6_000, 1), AboveLimit),
+        Rule::ConnectionsGiveWay => (
+            Mix::plain(Call::Put { bytes: 100_000, growth: 0 }, 1_000, 1).with(|mix| {
+                (mix.index_bytes, mix.machine.program_bytes, mix.floods[0].rounds) = (84 * MIB, 144 * MIB, 5);
+            }),
+            AboveLimit,
+        ),
         Rule::ThreadsMeasure => (
             Mix::plain(Call::Put { bytes: 60_000, growth: 0 }, 6_000, 1).with(|mix| {
                 mix.machine.measuring_delay = Duration::from_millis(50);
@@ -66,7 +72,7 @@ fn needed_for(rule: Rule) -> (Mix, Fault) {
             AboveLimit,
         ),
         Rule::RequestsAreDropped => {
-            (Mix::plain(Call::Forwarded { bytes: 60_000 }, 6_000, 1).with(stall_disk), AboveLimit)
+            (Mix::plain(Call::Forwarded { bytes: 60_000 }, 1_000, 10).with(stall_disk), AboveLimit)
         }
     }
 }
