@@ -207,8 +207,9 @@ async fn try_mix(cluster: &Cluster, routes: &[String], keys: Keys, mix: &mut [(L
     let (quiet_url, title) = (routes[mix[0].1].clone(), format!("{mix:?}"));
     let loads = async {
         connected.await.ok();
-        // A filling is no flood, and would only take longer from far away.
-        let urls_of = |load: &Load| if matches!(load, Load::Fill { .. }) { &urls[..] } else { routes };
+        // A filling is no flood, and would only take longer from far away. The relay's TLS carries only HTTP/2.
+        let is_direct = |load: &Load| matches!(load, Load::Fill { .. } | Load::WebSockets { .. });
+        let urls_of = |load: &Load| if is_direct(load) { &urls[..] } else { routes };
         let run = async |(load, member): &mut (Load, usize)| load.run(urls_of(load), *member, keys).await;
         let results = join_all(mix.iter_mut().map(run)).await;
         is_over.store(true, Ordering::Relaxed);

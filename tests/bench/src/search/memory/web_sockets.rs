@@ -32,7 +32,7 @@ pub async fn watch_by_web_sockets(url: &str, connections: usize) -> Result<(), S
     tokio::time::sleep(STALL_TIME).await;
 
     println!("    {answered} of {connections} WebSockets were answered");
-    Ok(())
+    if answered > 0 { Ok(()) } else { Err(Status::unavailable("no WebSocket was answered")) }
 }
 
 /// Returns when the first response begins.
