@@ -162,7 +162,9 @@ impl Budget {
 
     /// How many client connections fit.
     pub fn connections_max(&self) -> u64 {
-        if self.have_evictions_failed() { 0 } else { self.shares.connections.get().max(self.connections_min()) }
+        // The share still counts the connections that were evicted since the last regular measurement.
+        let share = if self.is_kill_near() { 0 } else { self.shares.connections.get() };
+        if self.have_evictions_failed() { 0 } else { share.max(self.connections_min()) }
     }
 
     pub(crate) fn threads(&self) -> usize {

@@ -549,6 +549,16 @@ fn the_newest_idle_connections_are_evicted_only_if_there_are_very_many_or_a_kill
 }
 
 #[test]
+fn evicted_connections_are_not_replaced_while_a_kill_is_near() {
+    let budget = budget();
+    measure(&budget, 0, 600, 230);
+    for (used_mib, connections_max) in [(244, 600), (246, 32), (230, 600)] {
+        budget.record_process(used_mib << 20);
+        assert_eq!(budget.connections_max(), connections_max, "{used_mib} MiB");
+    }
+}
+
+#[test]
 fn a_connection_is_evicted_for_the_memory_that_its_burst_of_calls_has_left() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let idle = Vec::from_iter((0..100).map(|_| accounts.open("10.0.0.1:1".parse().ok())));

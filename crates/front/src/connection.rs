@@ -42,7 +42,7 @@ use crate::thread::CallContext;
 use crate::transport::{
     Call, CallRecord, ConnectionConfig, ConnectionInfo, ConnectionWindow, Flusher, GatheringSocket, InflateTurns,
     MessageReader, Payload, Port, PortContent, Responder, Status, StreamWindows, WideningBody, deadline_reached,
-    gather,
+    gather, measure_process,
 };
 use crate::turning_away::{self, is_served_at_start};
 
@@ -114,6 +114,11 @@ pub async fn serve(
     };
     let (stream, is_http2) = match (&port.tls, preface) {
         (Some(tls), Protocol::Tls) => {
+            // A handshake reads the socket by itself, and hundreds can begin in one round of the thread.
+            account.until_may_take().await;
+            if account.record_read(0) {
+                measure_process(account.budget());
+            }
             let accepted = Box::pin(tls.accept_preferring(stream, refuses_http2.then_some(HTTP1))).await;
             let Some(Accepted { stream, protocol, certificate }) = accepted else { return };
             info.has_certificate = certificate.is_some();

@@ -78,13 +78,16 @@ impl Budget {
     }
 
     /// The connections that are accepted, and not evicted for their buffers, however short the memory is.
-    ///
-    /// They fit into the margin only if nothing else is in it, so most give way once half of it is used. A process that
-    /// lives beyond its limit, such as a program that embeds a member, is not about to be killed.
+    /// They fit into the margin only if nothing else is in it, so most of them give way before a kill.
     pub(crate) fn connections_min(&self) -> u64 {
+        if self.is_kill_near() { CONNECTIONS_MIN / FLOOR_PARTS } else { CONNECTIONS_MIN }
+    }
+
+    /// Whether half of the margin is used. A process that lives beyond its limit, such as a program that embeds a
+    /// member, is not about to be killed.
+    pub(crate) fn is_kill_near(&self) -> bool {
         let margin = self.plan().margin();
-        let is_last_chance = (margin / 2 + 1..=margin).contains(&(self.excess_bytes() as u64));
-        if is_last_chance && Rule::ConnectionsGiveWay.is_on() { CONNECTIONS_MIN / FLOOR_PARTS } else { CONNECTIONS_MIN }
+        (margin / 2 + 1..=margin).contains(&(self.excess_bytes() as u64)) && Rule::ConnectionsGiveWay.is_on()
     }
 
     /// Whether calls have used up half of the margin. That can happen because some calls outlive their evicted
