@@ -51,7 +51,7 @@ pub const INDEX_BYTES_PER_LOGGED_BYTE: u64 = 24;
 /// A client connection that has used its buffers, as measured.
 pub const CONNECTION_BYTES: u64 = 48 * 1024;
 
-/// The connections that are accepted until the process is about to be killed. They fit into the margin of a member with 256 MiB.
+/// The connections that are accepted unless an OOM kill is near. They fit into the margin of a member with 256 MiB.
 pub const CONNECTIONS_MIN: u64 = 512;
 
 /// A call that waits, without its request: its task and its HTTP/2 stream, as measured.
