@@ -41,8 +41,8 @@ use crate::services::watch::WatchStreams;
 use crate::thread::CallContext;
 use crate::transport::{
     Call, CallRecord, ConnectionConfig, ConnectionInfo, ConnectionWindow, Flusher, GatheringSocket, InflateTurns,
-    MessageReader, Payload, Port, PortContent, Responder, Status, StreamWindows, WideningBody, deadline_reached,
-    gather, measure_process,
+    MessageReader, Payload, Port, PortContent, Responder, Status, StreamWindows, WideningBody, count_as_reads,
+    deadline_reached, gather,
 };
 use crate::turning_away::{self, is_served_at_start};
 
@@ -95,11 +95,12 @@ pub async fn serve(
 
     let preface = match &port.tls {
         Some(_) if !port.plain => Protocol::Tls,
-        _ => match tokio::time::timeout(config.limits.preface_time, protocol::detect(&stream)).await {
-            Ok(Ok(preface)) => preface,
-            // The client sent nothing, or the socket is closed.
-            Ok(Err(_)) | Err(_) => return,
-        },
+        _ => {
+            let detection = pin!(tokio::time::timeout(config.limits.preface_time, protocol::detect(&stream)));
+            // An error means that the client sent nothing, or that the socket is closed.
+            let Ok(Ok(preface)) = count_as_reads(&account, detection).await else { return };
+            preface
+        }
     };
     #[cfg(debug_assertions)]
     dispatcher.context.core.panic_points.strike(kvorum_member::core::PanicPoint::Connection);
@@ -114,12 +115,8 @@ pub async fn serve(
     };
     let (stream, is_http2) = match (&port.tls, preface) {
         (Some(tls), Protocol::Tls) => {
-            // A handshake reads the socket by itself, and hundreds can begin in one round of the thread.
-            account.until_may_take().await;
-            if account.record_read(0) {
-                measure_process(account.budget());
-            }
-            let accepted = Box::pin(tls.accept_preferring(stream, refuses_http2.then_some(HTTP1))).await;
+            let handshake = Box::pin(tls.accept_preferring(stream, refuses_http2.then_some(HTTP1)));
+            let accepted = count_as_reads(&account, handshake).await;
             let Some(Accepted { stream, protocol, certificate }) = accepted else { return };
             info.has_certificate = certificate.is_some();
             let name = certificate.filter(|_| tls.names_users()).map(|certificate| certificate.common_name);

@@ -28,7 +28,7 @@ mod stream_meter;
 pub use browser_access::{Access, Admission, Arrival, NOT_LISTED, NOT_LOGGED_IN, allow_origin};
 pub use call::{Call, deadline_reached};
 pub use call_record::{CallRecord, add_wait};
-pub use counted_read::{measure_process, poll_counted_read};
+pub use counted_read::{count_as_reads, measure_process, poll_counted_read};
 pub use grpc::{
     HEAD_BYTES, MESSAGE_BYTES_MAX, MessageReader, Messages, Responder, Status, StreamResponder, begin_frame, decode,
     decode_streamed, finish_frame, finish_head, frame_of, frame_of_reply, malformed, until_capacity,

@@ -1,5 +1,6 @@
 //! Reads from a client's socket as far as the memory budget allows.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -24,6 +25,19 @@ pub fn poll_counted_read(
         measure_process(account.budget());
     }
     Poll::Ready(Ok(()))
+}
+
+/// Runs a step of a new connection that reads the socket by itself, such as a TLS handshake. Hundreds of them can end
+/// in one round of the thread, and each connection then allocates its buffers.
+pub async fn count_as_reads<T>(account: &Account, mut step: impl Future<Output = T> + Unpin) -> T {
+    poll_fn(|context| {
+        ready!(account.poll_may_read(context));
+        if account.record_read(0) {
+            measure_process(account.budget());
+        }
+        Pin::new(&mut step).poll(context)
+    })
+    .await
 }
 
 /// Tells the budget the memory of the process.
