@@ -306,9 +306,11 @@ fn replies_get_no_waiting_call_rejected_while_the_process_has_room() {
     let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
     let _unsent = Vec::from_iter((0..300).map(|_| accounts.open(None).charge(Purpose::Transfer, 250_000)));
     let import = accounts.open(None).charge(Purpose::Call, 24 * MIB);
+    let small_import = accounts.open(None).charge(Purpose::Call, 550_000);
     for (anonymous_mib, is_rejected) in [(204, false), (235, true)] {
         measure(import.account().budget(), 100, 301, anonymous_mib);
         assert_eq!(import.account().is_full(), is_rejected, "{anonymous_mib} MiB");
+        assert!(!small_import.account().is_full(), "{anonymous_mib} MiB");
     }
 }
 

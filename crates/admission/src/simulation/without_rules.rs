@@ -77,6 +77,12 @@ fn needed_for(rule: Rule) -> (Mix, Fault) {
     }
 }
 
+/// Either [`Rule::ConnectionsGiveWay`] or [`Rule::RequestsAreDropped`] saves the member from this mix.
+#[test]
+fn thousands_of_connections_with_one_forwarded_call_end_no_member() {
+    assert_eq!(run(Mix::plain(Call::Forwarded { bytes: 60_000 }, 6_000, 1).with(stall_disk)).0, None);
+}
+
 #[test]
 fn each_rule_is_missed_when_it_is_switched_off() {
     let fault_without = |switched_off, rule| {
