@@ -137,7 +137,11 @@ pub fn run(program: &'static Program, arguments: &[Word]) -> ExitCode {
             Err(_) => ExitCode::from(EXIT_ERROR),
         },
         Err(failure) if [&failure.message, &failure.detail].into_iter().any(|text| Token::is_revealed_by(text)) => {
-            eprintln!("Error: a join token belongs only in `kvorum join TOKEN` and `kvorumctl token revoke TOKEN`");
+            eprintln!(
+                "Error: the command failed, and its error is hidden because it quotes a secret join token.\n\
+                 To add a member with that token, run `kvorum join TOKEN` on the new machine. To revoke the token, run \
+                 `kvorumctl token revoke TOKEN`."
+            );
             ExitCode::from(failure.exit_code)
         }
         Err(failure) => {

@@ -42,7 +42,7 @@ pub struct Account {
     grants: [Grants; Pool::ALL.len()],
     /// What the connection holds without a grant, and the class whose total includes that.
     ungranted: Cell<(SizeClass, usize)>,
-    /// The grants for which its calls wait.
+    /// The sum of the bytes that the connection's waiting calls have asked for.
     awaited_bytes: Cell<usize>,
     /// The size of the unread watch events. It is not part of `held`, because connections share large values.
     unread_event_bytes: Cell<usize>,

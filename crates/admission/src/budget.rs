@@ -162,7 +162,7 @@ impl Budget {
 
     /// How many client connections fit.
     pub fn connections_max(&self) -> u64 {
-        // The share still counts the connections that were evicted since the last regular measurement.
+        // Until the next regular measurement, `shares.connections` would let new connections replace evicted ones.
         let share = if self.is_kill_near() { 0 } else { self.shares.connections.get() };
         if self.have_evictions_failed() { 0 } else { share.max(self.connections_min()) }
     }

@@ -37,7 +37,7 @@ pub(crate) enum Rule {
     StalledHoldersAreClosed,
     /// Those who hold most lose their connections if the process is about to run out of memory.
     HoldersAreEvicted,
-    /// If that is not enough, even the connections that are otherwise always accepted do.
+    /// Just before an OOM kill, far fewer connections are accepted and spared from eviction.
     ConnectionsGiveWay,
     /// A thread that has taken much measures the process itself.
     ThreadsMeasure,

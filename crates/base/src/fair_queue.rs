@@ -65,7 +65,7 @@ impl<Client: Clone + Ord, T> FairQueue<Client, T> {
         })
     }
 
-    /// Takes the oldest item of one connection, out of turn.
+    /// Takes the oldest item of the given connection, even if other connections are ahead of it in the queue.
     pub fn take_of(&mut self, client: &Client, connection: usize) -> Option<T> {
         let item = self.clients.values.get_mut(client)?.values.get_mut(&connection)?.pop_front()?;
         self.len -= 1;

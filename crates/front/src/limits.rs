@@ -102,7 +102,7 @@ pub const PROMPT_CLIENT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Largest message that the JSON gateway accepts over a WebSocket, where clients send only the requests of streams.
 pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
-/// What a WebSocket reads at a time. The library's default would cost each socket 128 KiB.
+/// The size of each WebSocket connection's read buffer. tungstenite's default is 128 KiB.
 pub const WEBSOCKET_READ_BYTES: usize = 4 * 1024;
 
 /// A member builds one list of a lease's keys at a time if the list has this size, because that takes several copies.

@@ -67,7 +67,7 @@ impl Account {
             return;
         }
 
-        // Each large request that waits holds one window, so only their lengths tell one flood from another.
+        // Every large request holds one HTTP/2 window while it waits, so the class also counts the requested bytes.
         let class = SizeClass::of(bytes + self.awaited_bytes.get());
         let now = (class, if bytes >= LARGE_MESSAGE_BYTES_MIN { bytes } else { 0 });
         self.all.ledger.resize_ungranted(self.ungranted.replace(now), now);

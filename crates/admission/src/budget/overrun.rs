@@ -77,14 +77,14 @@ impl Budget {
         self.guard.overrun_at_bytes.load(Relaxed).saturating_sub(self.plan().ceiling()) as usize
     }
 
-    /// The connections that are accepted, and not evicted for their buffers, however short the memory is.
-    /// They fit into the margin only if nothing else is in it, so most of them give way before a kill.
+    /// How many client connections are accepted although memory is short, and are not closed for their buffers alone.
+    /// Those buffers can take all memory above the ceiling, so the number falls when an OOM kill is near.
     pub(crate) fn connections_min(&self) -> u64 {
         if self.is_kill_near() { CONNECTIONS_MIN / FLOOR_PARTS } else { CONNECTIONS_MIN }
     }
 
-    /// Whether half of the margin is used. A process that lives beyond its limit, such as a program that embeds a
-    /// member, is not about to be killed.
+    /// Whether the process has used over half of the memory between its ceiling and its limit. A process that runs
+    /// beyond its limit, such as a program that embeds a member, is not about to be OOM-killed.
     pub(crate) fn is_kill_near(&self) -> bool {
         let margin = self.plan().margin();
         (margin / 2 + 1..=margin).contains(&(self.excess_bytes() as u64)) && Rule::ConnectionsGiveWay.is_on()

@@ -29,7 +29,7 @@ pub struct SharedStream {
     reading: Rc<RefCell<Reading>>,
     account: Rc<Account>,
     head_time: Duration,
-    /// What was read through this clone.
+    /// The number of bytes that this handle has read from the client. Each clone counts for itself.
     pub read_bytes: usize,
 }
 

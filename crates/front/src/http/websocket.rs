@@ -111,7 +111,7 @@ pub async fn serve(context: &HttpContext, connection: SharedStream, received: By
     let mut is_inside_message = false;
     let mut buffers = context.account.charge(Purpose::Stream, 0);
     loop {
-        // The library keeps a buffer as long as the longest frame, and another one for a message of several frames.
+        // tungstenite has two buffers that grow with the client's messages: one for a frame, and one to join frames.
         let next_message = poll_fn(|context| {
             let polled = socket.poll_next_unpin(context);
             buffers.set(2 * socket.get_ref().read_bytes.min(WEBSOCKET_MESSAGE_BYTES_MAX));

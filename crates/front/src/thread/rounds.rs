@@ -42,16 +42,18 @@ impl Rounds {
         }
     }
 
-    /// Starts the task of a stream. Whenever it is woken, it waits for its connection's turn.
+    /// Starts the task of a Watch or Observe stream. The task runs at once, but needs a turn after each wake-up.
     pub fn spawn(self: &Rc<Self>, account: Rc<Account>, stream: impl Future<Output = ()> + 'static) {
-        // A stream needs a turn to end. So each new one gives a turn to an older one, or canceled ones would pile up.
+        // A canceled stream is freed only in its next turn, and clients can cancel more streams than a round has turns.
+        // So opening a stream gives an extra turn to a waiting stream, preferably of the same connection.
         let (Caller { address, connection }, mut waiting) = (account.caller, self.waiting.borrow_mut());
         drop(waiting.take_of(&address, connection).or_else(|| waiting.take(|_| Choice::Take)));
 
         let (rounds, mut stream) = (Rc::clone(self), Box::pin(stream));
         let (mut has_begun, mut turn) = (false, None);
         tokio::task::spawn_local(poll_fn(move |context| {
-            // An eviction must free memory at once. It wakes only streams that have begun.
+            // The streams of an evicted connection skip the queue, to free their memory at once. So does a stream's
+            // first poll, because only after that does the end of its connection wake the stream.
             if std::mem::replace(&mut has_begun, true) && !account.is_closed() {
                 std::task::ready!(rounds.poll_turn(account.caller, &mut turn, context));
             }
@@ -59,7 +61,7 @@ impl Rounds {
         }));
     }
 
-    /// `turn` is the stream's place in the queue. Its turn has come when the sender is dropped.
+    /// `turn` is the stream's place in the queue. The stream may run once the queue has dropped the sender.
     fn poll_turn(
         &self,
         caller: Caller,

@@ -207,7 +207,8 @@ async fn try_mix(cluster: &Cluster, routes: &[String], keys: Keys, mix: &mut [(L
     let (quiet_url, title) = (routes[mix[0].1].clone(), format!("{mix:?}"));
     let loads = async {
         connected.await.ok();
-        // A filling is no flood, and would only take longer from far away. The relay's TLS carries only HTTP/2.
+        // Two loads bypass the relay that adds latency and TLS. Filling the store would only take longer through it.
+        // WebSockets need HTTP/1.1, but the relay negotiates HTTP/2.
         let is_direct = |load: &Load| matches!(load, Load::Fill { .. } | Load::WebSockets { .. });
         let urls_of = |load: &Load| if is_direct(load) { &urls[..] } else { routes };
         let run = async |(load, member): &mut (Load, usize)| load.run(urls_of(load), *member, keys).await;

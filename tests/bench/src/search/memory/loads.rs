@@ -85,7 +85,7 @@ pub enum Load {
     LeakedWatches {
         connections: usize,
     },
-    /// Clients that connect, and then all open a watch by WebSocket. Their connections may be closed.
+    /// Clients that first connect, and then all open a watch over a WebSocket. The member may close their connections.
     WebSockets {
         connections: usize,
     },

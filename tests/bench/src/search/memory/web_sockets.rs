@@ -16,10 +16,10 @@ const UPGRADE: &[u8] = b"GET /v3/watch HTTP/1.1\r\nHost: localhost\r\nConnection
 /// The lengths of the requests, which the clients use in turn. The longer one is just below the limit.
 const REQUEST_BYTES: [u16; 2] = [200, 60_000];
 
-/// The head of a final, masked text frame whose length follows in 16 bits (RFC 6455, 5.2).
+/// The first bytes of a WebSocket frame with a whole text message. A 16-bit length and [`MASK`] follow (RFC 6455, 5.2).
 const FRAME_HEAD: [u8; 2] = [0x81, 0xfe];
 
-/// A mask that leaves the text as it is.
+/// A WebSocket client must XOR each frame's payload with a key. A key of zeros leaves the payload unchanged.
 const MASK: [u8; 4] = [0; 4];
 
 pub async fn watch_by_web_sockets(url: &str, connections: usize) -> Result<(), Status> {
