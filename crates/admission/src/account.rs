@@ -26,7 +26,7 @@ pub use thread::Accounts;
 
 use crate::budget::Budget;
 use crate::budget::grants::Holding;
-use crate::holdings::{Holdings, Pool, Purpose, SizeClass, call_bytes};
+use crate::holdings::{Holdings, Pool, Purpose, SizeClass, Tally, call_bytes};
 use crate::waiting_line::Caller;
 
 pub struct Account {
@@ -39,9 +39,10 @@ pub struct Account {
     pub stream_window: u32,
     held: [Cell<usize>; Purpose::COUNT],
     holdings: [Arc<Holding>; Pool::ALL.len()],
-    grants: [Grants; Pool::ALL.len()],
-    /// What the connection holds without a grant, and the class whose total includes that.
-    ungranted: Cell<(SizeClass, usize)>,
+    /// For each pool, the holding that the connection's last grant was judged for, or any lower holding since.
+    granted_bytes: [Cell<usize>; Pool::ALL.len()],
+    /// For each [`Tally`], the class whose total includes this connection, and with how many bytes.
+    counted: [Cell<(SizeClass, usize)>; Tally::COUNT],
     /// The sum of the bytes that the connection's waiting calls have asked for.
     awaited_bytes: Cell<usize>,
     /// The size of the unread watch events. It is not part of `held`, because connections share large values.
@@ -53,25 +54,6 @@ pub struct Account {
     progress: Progress,
     /// Wakes the connection's task, which waits in [`Self::until_closed`].
     connection: RefCell<Waker>,
-}
-
-/// What the budget has allowed a connection to hold of one pool.
-#[derive(Default)]
-struct Grants {
-    /// The holding that the connection's last grant was judged for, or any lower holding since.
-    bytes: Cell<usize>,
-    /// The class whose total includes the holding.
-    counted_in: Cell<SizeClass>,
-}
-
-impl Grants {
-    /// A connection often holds a little more than it has asked for. It then stays in the class of its grant, which
-    /// would otherwise look empty however many connections got that grant.
-    #[inline]
-    fn class_of(&self, holding_bytes: usize) -> SizeClass {
-        let (own, granted) = (SizeClass::of(holding_bytes), SizeClass::of(self.bytes.get()));
-        if own.0 == granted.0 + 1 { granted } else { own }
-    }
 }
 
 impl Drop for Account {
@@ -113,6 +95,16 @@ impl Account {
     /// Gives the connection's task a turn.
     pub fn wake_connection(&self) {
         self.connection.borrow().wake_by_ref();
+    }
+
+    /// Tells the ledger that the connection holds `bytes` of this kind, unless that is too little to count.
+    #[inline]
+    fn count(&self, tally: Tally, bytes: usize, class: impl FnOnce() -> SizeClass) {
+        let counted = &self.counted[tally.index()];
+        if bytes.max(counted.get().1) >= tally.counted_bytes_min() {
+            let now = (class(), if bytes >= tally.counted_bytes_min() { bytes } else { 0 });
+            self.all.ledger.recount(tally, counted.replace(now), now);
+        }
     }
 
     #[inline]

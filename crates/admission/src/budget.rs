@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::holdings::{Pool, Purpose, SizeClass, call_bytes};
+use crate::holdings::{Pool, Purpose, SizeClass, Tally, call_bytes};
 use crate::log_window::LogWindow;
 use crate::measurement::{Measurement, StoreMemory};
 use crate::parameters::{FLOOR_PARTS, HOLDING_PER_FREE_BYTE, INDEX_BYTES_PER_LOGGED_BYTE, STAGE_BYTES_MIN};
@@ -46,8 +46,8 @@ pub struct Budget {
     log: LogRoom,
     pub(crate) guard: OverrunGuard,
     pub(crate) held: Apart<[AtomicUsize; Purpose::COUNT]>,
-    /// What the connections of each class hold together without a grant.
-    pub(crate) ungranted_by_class: Apart<[AtomicUsize; SizeClass::COUNT]>,
+    /// For each [`Tally`], what the connections of each class hold together.
+    pub(crate) tallies: [Apart<[AtomicUsize; SizeClass::COUNT]>; Tally::COUNT],
     pools: [PoolState; Pool::ALL.len()],
     pub(crate) reports: Reports,
 }
@@ -82,7 +82,7 @@ impl Budget {
             log: LogRoom::default(),
             guard: OverrunGuard::new(threads),
             held: Apart::default(),
-            ungranted_by_class: Apart::default(),
+            tallies: Default::default(),
             pools: Default::default(),
             reports: Reports::new(threads),
         };
@@ -245,6 +245,11 @@ impl Budget {
     #[inline]
     pub(crate) fn pool(&self, pool: Pool) -> &PoolState {
         &self.pools[pool as usize]
+    }
+
+    #[inline]
+    pub(crate) fn by_class(&self, tally: Tally) -> &[AtomicUsize; SizeClass::COUNT] {
+        &self.tallies[tally.index()]
     }
 
     #[inline]

@@ -1,6 +1,6 @@
 //! The kinds of memory that connections hold.
 
-use crate::parameters::{SMALL_HOLDING_BYTES, SMALL_WRITE_BYTES};
+use crate::parameters::{LARGE_MESSAGE_BYTES_MIN, SMALL_HOLDING_BYTES, SMALL_WRITE_BYTES};
 
 /// Why a call holds memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +64,35 @@ impl Pool {
     #[inline]
     pub(crate) fn purpose(self) -> Purpose {
         if self == Self::Log { Purpose::Log } else { Purpose::Transfer }
+    }
+}
+
+/// A kind of holding that is added up for each [`SizeClass`] of connections. The totals tell a flood from the clients
+/// beside it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tally {
+    Granted(Pool),
+    /// The memory of calls that no grant covers.
+    Ungranted,
+    Streams,
+}
+
+impl Tally {
+    pub(crate) const COUNT: usize = Self::Streams.index() + 1;
+
+    #[inline]
+    pub(crate) const fn index(self) -> usize {
+        match self {
+            Self::Granted(pool) => pool as usize,
+            Self::Ungranted => Pool::ALL.len(),
+            Self::Streams => Pool::ALL.len() + 1,
+        }
+    }
+
+    /// The smallest holding that counts. A connection that holds less neither waits nor is rejected.
+    #[inline]
+    pub(crate) fn counted_bytes_min(self) -> usize {
+        if let Self::Granted(pool) = self { pool.small_holding_bytes() + 1 } else { LARGE_MESSAGE_BYTES_MIN }
     }
 }
 

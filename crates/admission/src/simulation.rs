@@ -87,8 +87,7 @@ fn simulate(mix: Mix) -> Rc<Member> {
     member.drop_log();
     let budget = &member.budget;
     assert_eq!((budget.call_bytes(), budget.stream_bytes(), budget.granted(Pool::Log)), (0, 0, 0), "{:?}", member.mix);
-    assert!(Pool::ALL.iter().all(|pool| budget.pool(*pool).by_class.iter().all(|bytes| bytes.load(Relaxed) == 0)));
-    assert!(budget.ungranted_by_class.iter().all(|bytes| bytes.load(Relaxed) == 0));
+    assert!(budget.tallies.iter().flat_map(|totals| totals.iter()).all(|bytes| bytes.load(Relaxed) == 0));
     member
 }
 
@@ -156,11 +155,24 @@ fn a_crowd_gets_no_call_of_an_import_rejected() {
     }
 }
 
+/// The watches of the flood have fitted at first, but then the index has grown.
+#[test]
+fn leaked_watches_beside_a_growing_index_leave_room_for_a_quiet_client() {
+    let mix = Mix::plain(mix::Call::Watch { bytes: 8_000_000 }, 10, 1).with(|mix| {
+        let call = mix::Call::Put { bytes: 400_000, growth: 1 };
+        mix.floods.push(mix::Flood { call, connections: 1, streams: 8, rounds: 100, ..mix.floods[0] });
+        mix.floods[1].delay = std::time::Duration::from_millis(200);
+    });
+    assert_eq!(simulate(mix).fault(), None);
+}
+
 /// Each of these has broken an earlier form of the rules.
 #[test]
 #[ignore = "long"]
 fn rare_mixes_have_no_fault() {
-    assert_no_fault([1_723, 7_633, 8_906, 17_357, 42_398, 54_332, 59_257, 59_852, 78_478, 83_818, 85_922].into_iter());
+    assert_no_fault(
+        [1_146, 1_723, 7_633, 8_906, 17_357, 42_398, 54_332, 59_257, 59_852, 78_478, 83_818, 85_922].into_iter(),
+    );
 }
 
 #[test]

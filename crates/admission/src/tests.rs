@@ -357,6 +357,25 @@ fn a_flood_of_calls_stops_only_connections_with_very_many_watchers() {
     assert!(budget.used_share_of_streams() < 0.25, "the watchers are not what fills the memory");
 }
 
+#[test]
+fn ordinary_programs_get_their_watches_beside_a_flood_but_not_without_end() {
+    let accounts = Accounts::new(&budget(), 0, BufferLimits::default());
+    let flood = accounts.open(None).charge(Purpose::Stream, 100 * MIB);
+    let budget = flood.account().budget();
+    measure(budget, 130, 100, 235);
+    assert_eq!(budget.free_for_streams(), 0);
+
+    let watch_until_rejected = |_| {
+        let mut watchers = accounts.open(None).charge(Purpose::Stream, 0);
+        while watchers.account().has_room_for_streams() {
+            watchers.set(watchers.bytes() + 1024);
+        }
+        watchers
+    };
+    let held = Vec::from_iter((0..40).map(watch_until_rejected));
+    assert_eq!([0, 30, 39].map(|place| held[place].bytes() / 1024), [256, 256, 64]);
+}
+
 /// Sorts in steps of a mebibyte until that is rejected. Returns the mebibytes that were allowed.
 fn sort(held: &mut Charge) -> (usize, SortRejection) {
     let grow = |mib| {

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use super::Account;
 use crate::budget::grants::Ticket;
-use crate::holdings::{Pool, Purpose};
+use crate::holdings::{Pool, Purpose, SizeClass, Tally};
 use crate::parameters::WAITING_CALL_BYTES;
 
 impl Account {
@@ -37,7 +37,24 @@ impl Account {
 
     #[inline]
     fn record_grant(&self, pool: Pool, bytes: usize) {
-        self.grants[pool as usize].bytes.set(pool.granted(self.held()) + bytes);
+        self.granted_bytes[pool as usize].set(pool.granted(self.held()) + bytes);
+    }
+
+    /// Records that the connection's holding of a pool has changed.
+    #[inline]
+    fn count_granted(&self, pool: Pool, has_shrunk: bool) {
+        let (holding, granted_bytes) = (pool.granted(self.held()), &self.granted_bytes[pool as usize]);
+        self.holdings[pool as usize].charged_bytes.store(holding, Relaxed);
+        if has_shrunk {
+            granted_bytes.update(|granted| granted.min(holding));
+        }
+
+        // A connection often holds a little more than it has asked for. It then stays in the class of its grant, which
+        // would otherwise look empty however many connections got that grant.
+        self.count(Tally::Granted(pool), holding, || {
+            let (own, granted) = (SizeClass::of(holding), SizeClass::of(granted_bytes.get()));
+            if own.0 == granted.0 + 1 { granted } else { own }
+        });
     }
 
     /// Takes `bytes` of a pool, at once or in the connection's turn.
@@ -146,18 +163,13 @@ impl Charge {
         account.held[self.purpose as usize].update(|held| held + bytes - before);
         account.all.ledger.resize(self.purpose, before, bytes);
         if let Some(pool) = self.purpose.pool() {
-            let holding = pool.granted(account.held());
-            account.holdings[pool as usize].charged_bytes.store(holding, Relaxed);
-
-            let grants = &account.grants[pool as usize];
-            if bytes < before {
-                grants.bytes.update(|granted| granted.min(holding));
-            }
-            let class = grants.class_of(holding);
-            let from = (grants.counted_in.replace(class), holding + before - bytes);
-            account.all.ledger.resize_holding(pool, from, (class, holding));
+            account.count_granted(pool, bytes < before);
         }
-        account.count_ungranted();
+        match self.purpose {
+            Purpose::Call | Purpose::Transfer | Purpose::Served => account.count_ungranted(),
+            Purpose::Stream => account.count_streams(),
+            Purpose::Log => {}
+        }
 
         // Memory that needs no grant takes the room of grants.
         if bytes < before {

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Account, Charge};
-use crate::holdings::{Pool, Purpose, SizeClass};
+use crate::holdings::{Pool, Purpose, SizeClass, Tally};
 use crate::parameters::{
     CONNECTION_BYTES_MAX, HOLDING_PER_FREE_BYTE, LARGE_MESSAGE_BYTES_MIN, MODEST_BYTES, SMALL_HOLDING_BYTES,
 };
@@ -48,47 +48,53 @@ impl Account {
     /// the memory for calls.
     #[inline]
     pub fn is_full(&self) -> bool {
-        let ((class, bytes), budget) = (self.ungranted.get(), self.budget());
+        let ((class, bytes), budget) = (self.counted[Tally::Ungranted.index()].get(), self.budget());
         let is_to_blame = is_too_much(bytes, || budget.free_for_calls()) && {
-            let totals = budget.ungranted_by_class.each_ref().map(|total| total.load(Relaxed));
+            let totals = budget.by_class(Tally::Ungranted).each_ref().map(|total| total.load(Relaxed));
             let up_to_own: usize = totals.iter().filter(|total| **total <= totals[class.0]).sum();
             up_to_own >= budget.shares.calls.bytes() / HOLDING_PER_FREE_BYTE
         };
         self.is_at_cap() || (is_to_blame && Rule::FullConnectionsAreRejected.is_on())
     }
 
-    /// Tells the ledger what the connection holds without a grant, unless that is too little for a rejection.
     #[inline]
     pub(super) fn count_ungranted(&self) {
         // What the member has granted or is working on is not the client's fault.
         let [call, transfer, ..] = self.held();
-        let bytes = call + transfer.saturating_sub(self.grants[Pool::Memory as usize].bytes.get());
-        if bytes.max(self.ungranted.get().1) < LARGE_MESSAGE_BYTES_MIN {
-            return;
-        }
+        let bytes = call + transfer.saturating_sub(self.granted_bytes[Pool::Memory as usize].get());
 
         // Every large request holds one HTTP/2 window while it waits, so the class also counts the requested bytes.
-        let class = SizeClass::of(bytes + self.awaited_bytes.get());
-        let now = (class, if bytes >= LARGE_MESSAGE_BYTES_MIN { bytes } else { 0 });
-        self.all.ledger.resize_ungranted(self.ungranted.replace(now), now);
+        self.count(Tally::Ungranted, bytes, || SizeClass::of(bytes + self.awaited_bytes.get()));
+    }
+
+    pub(super) fn count_streams(&self) {
+        let bytes = self.held()[Purpose::Stream as usize];
+        self.count(Tally::Streams, bytes, || SizeClass::of(bytes));
     }
 
     /// Whether a request that has arrived without a grant must be dropped, although the connection may not be full.
     #[inline]
     pub fn must_drop_request(&self) -> bool {
-        self.must_stop_at(self.bytes())
-    }
-
-    #[inline]
-    fn must_stop_at(&self, held_bytes: usize) -> bool {
-        held_bytes > SMALL_HOLDING_BYTES && self.budget().have_evictions_failed()
+        self.bytes() > SMALL_HOLDING_BYTES && self.budget().have_evictions_failed()
     }
 
     /// Whether the connection may open another stream, or create another watcher.
     pub fn has_room_for_streams(&self) -> bool {
         let bytes = self.held()[Purpose::Stream as usize];
+        if self.budget().is_kill_near() {
+            return bytes < LARGE_MESSAGE_BYTES_MIN;
+        }
         let has_too_many = is_too_much(bytes, || self.budget().free_for_streams()) && Rule::StreamsAreLimited.is_on();
-        !has_too_many && !self.must_stop_at(bytes)
+        !has_too_many || self.is_spared_with(bytes)
+    }
+
+    /// Whether a connection whose streams take `bytes` may have more, although their share is used up. That share
+    /// shrinks as the index grows, so a flood can hold all of it. Ordinary programs then still get their watches.
+    fn is_spared_with(&self, bytes: usize) -> bool {
+        // The connections that have just reached their limit are in the next class, and must count too.
+        let of_similar_size = &self.budget().by_class(Tally::Streams)[..=SizeClass::of(2 * MODEST_BYTES).0];
+        let total_bytes: usize = of_similar_size.iter().map(|total| total.load(Relaxed)).sum();
+        bytes < MODEST_BYTES && (total_bytes as u64) < self.budget().plan().spared()
     }
 
     /// Whether the connection has reached one of the [`BufferLimits`].

@@ -15,7 +15,7 @@ use super::reading::Reading;
 use super::{Account, BufferLimits};
 use crate::budget::Budget;
 use crate::budget::reports::{ThreadReport, largest_sum};
-use crate::holdings::{Holdings, Pool, SizeClass, call_bytes};
+use crate::holdings::{Holdings, Pool, SizeClass, Tally, call_bytes};
 use crate::ledger::Ledger;
 use crate::parameters::LARGE_MESSAGE_BYTES_MIN;
 use crate::waiting_line::Caller;
@@ -60,8 +60,8 @@ impl Accounts {
             stream_window: budget.plan().stream_window(),
             held: Default::default(),
             holdings: Default::default(),
-            grants: Default::default(),
-            ungranted: Cell::default(),
+            granted_bytes: Default::default(),
+            counted: Default::default(),
             awaited_bytes: Cell::default(),
             unread_event_bytes: Cell::default(),
             paused_streams: Cell::default(),
@@ -124,18 +124,19 @@ impl Accounts {
 
     pub(crate) fn assert_accounts_add_up(&self) {
         let mut held = Holdings::default();
-        let mut by_class = [[0; SizeClass::COUNT]; Pool::ALL.len()];
+        let mut by_class = [[0; SizeClass::COUNT]; Tally::COUNT];
         for account in self.open.borrow().iter().filter_map(|(_, account)| account.upgrade()) {
             held.iter_mut().zip(account.held()).for_each(|(sum, bytes)| *sum += bytes);
+            for (totals, (class, bytes)) in by_class.iter_mut().zip(account.counted.iter().map(Cell::get)) {
+                totals[class.0] += bytes;
+            }
             for pool in Pool::ALL {
-                let bytes = pool.granted(account.held());
-                if bytes > pool.small_holding_bytes() {
-                    by_class[pool as usize][account.grants[pool as usize].counted_in.get().0] += bytes;
-                }
+                let held_bytes = Some(pool.granted(account.held())).filter(|bytes| *bytes > pool.small_holding_bytes());
+                assert_eq!(account.counted[Tally::Granted(pool).index()].get().1, held_bytes.unwrap_or(0));
             }
         }
         assert_eq!(held, self.ledger.held());
-        assert_eq!(by_class, Pool::ALL.map(|pool| self.ledger.class_bytes(pool)));
+        assert_eq!(by_class, self.ledger.class_bytes());
     }
 
     pub(super) fn clients(&self) -> Vec<Rc<Account>> {

@@ -17,7 +17,7 @@ use kvorum_base::fair_queue::Choice;
 use parking_lot::Mutex;
 
 use super::{Apart, Budget};
-use crate::holdings::{Pool, SizeClass};
+use crate::holdings::{Pool, SizeClass, Tally};
 use crate::parameters::{CONNECTION_BYTES_MAX, FLOOR_PARTS, HOLDING_PER_FREE_BYTE};
 use crate::rules::Rule;
 use crate::waiting_line::{Caller, WaitingLine};
@@ -29,8 +29,6 @@ const CONNECTION_GRANTS_BYTES_MAX: usize = CONNECTION_BYTES_MAX / HOLDING_PER_FR
 /// What all threads know about one [`Pool`].
 #[derive(Default)]
 pub(crate) struct PoolState {
-    /// What the connections of each class hold together.
-    pub(crate) by_class: Apart<[AtomicUsize; SizeClass::COUNT]>,
     pub(crate) line: Apart<Mutex<WaitingLine<Arc<Ticket>>>>,
     /// Whether `line` may have calls.
     is_awaited: AtomicBool,
@@ -137,7 +135,7 @@ impl Budget {
 
         let class = SizeClass::of(held_bytes + wanted_bytes);
         let class_bytes = match Rule::SizesAreSeparate.is_on() {
-            true => self.pool(pool).by_class[class.0].load(SeqCst),
+            true => self.by_class(Tally::Granted(pool))[class.0].load(SeqCst),
             false => self.granted(pool),
         };
         let class_bytes_max = (HOLDING_PER_FREE_BYTE * self.free(pool)).max(self.room(pool) / FLOOR_PARTS as usize);
@@ -241,6 +239,6 @@ impl Budget {
 
     fn counts_of_promise<'a>(&'a self, ticket: &'a Ticket, class: SizeClass) -> impl Iterator<Item = &'a AtomicUsize> {
         let of_pool = &self.held[ticket.pool.purpose() as usize];
-        [of_pool, &self.pool(ticket.pool).by_class[class.0], &ticket.holding.promised_bytes].into_iter()
+        [of_pool, &self.by_class(Tally::Granted(ticket.pool))[class.0], &ticket.holding.promised_bytes].into_iter()
     }
 }

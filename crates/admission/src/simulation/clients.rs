@@ -24,6 +24,9 @@ const QUIET_INTERVAL: Duration = Duration::from_millis(100);
 /// The memory of the quiet client's 300 watchers.
 const QUIET_WATCHER_BYTES: usize = 120_000;
 
+/// So many clients that leak watches each get much more than the quiet client needs.
+const LEAKING_CLIENTS_MAX: usize = 10;
+
 /// The quiet client's writes may be slow for this long in total, while the log's window shrinks.
 const SLOW_WRITES_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -34,6 +37,7 @@ const LARGE_ADDRESS: u8 = 101;
 pub(super) async fn run(member: &Rc<Member>) {
     let quiet = Connection::open(member, QUIET_ADDRESS, Duration::ZERO, false).await;
     let large = Connection::open(member, LARGE_ADDRESS, Duration::ZERO, false).await;
+    let late = Connection::open(member, QUIET_ADDRESS, Duration::ZERO, false).await;
     let watched = quiet.call(Call::Watch { bytes: QUIET_WATCHER_BYTES }).await;
     member.check(watched.is_ok(), Fault::QuietClientFailed);
 
@@ -54,7 +58,7 @@ pub(super) async fn run(member: &Rc<Member>) {
         biased;
         _ = quiet.account.until_closed() => member.check(false, Fault::QuietClientFailed),
         () = call_quietly(member, &quiet) => {}
-        _ = async { tokio::join!(biased; floods, call_once(member, &large)) } => {}
+        _ = async { tokio::join!(biased; floods, call_once(member, &large), watch_late(member, &late)) } => {}
     }
 }
 
@@ -121,4 +125,15 @@ async fn call_once(member: &Member, connection: &Connection) {
     let granted = timeout(LARGE_WAIT_MAX + 2 * flood.round_trip, grant).await;
     member.check(granted.is_ok(), Fault::LargeCallStarved);
     member.check(!connection.account.is_full(), Fault::RejectedForGrant);
+}
+
+/// Opens a quiet client's watches once the floods have taken theirs. Among a crowd of such clients, it may be rejected.
+async fn watch_late(member: &Member, connection: &Connection) {
+    let is_crowd = |flood: &Flood| matches!(flood.call, Call::Watch { .. }) && flood.connections > LEAKING_CLIENTS_MAX;
+    if member.mix.floods.iter().any(is_crowd) {
+        return;
+    }
+    sleep(STALL_TIME_MAX / 2).await;
+    let watched = connection.call(Call::Watch { bytes: QUIET_WATCHER_BYTES }).await;
+    member.check(watched.is_ok() || member.budget.is_kill_near(), Fault::QuietClientFailed);
 }
