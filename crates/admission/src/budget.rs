@@ -212,6 +212,12 @@ impl Budget {
         self.index_max() / FLOOR_PARTS
     }
 
+    /// The memory that applying one write may take. Every member must apply it, whatever its index and its own clients
+    /// hold by then, so this depends only on the limit of the smallest voter.
+    pub fn applying_bytes_max(&self) -> u64 {
+        if Rule::WritesFitAnyVoter.is_on() { self.shares.applying.get() } else { u64::MAX }
+    }
+
     /// How large the database's file may be; `None` if it is on a disk.
     #[inline]
     pub fn database_file_max(&self) -> Option<u64> {

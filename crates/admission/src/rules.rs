@@ -31,13 +31,15 @@ pub(crate) enum Rule {
     SmallestVoterDecides,
     /// The less room the index has, the fewer writes are in flight.
     LogFollowsIndex,
+    /// A write is rejected if the smallest voter could not apply it beside a full index.
+    WritesFitAnyVoter,
     /// The longer writes queue in the log, the fewer are let in.
     LogFollowsLatency,
     /// A stalled client loses its connection if others wait for its memory.
     StalledHoldersAreClosed,
     /// Those who hold most lose their connections if the process is about to run out of memory.
     HoldersAreEvicted,
-    /// Just before an OOM kill, far fewer connections are accepted and spared from eviction.
+    /// Just before an OOM kill, far fewer connections are accepted and spared from eviction, and they get few streams.
     ConnectionsGiveWay,
     /// A thread that has taken much measures the process itself.
     ThreadsMeasure,
@@ -47,7 +49,7 @@ pub(crate) enum Rule {
 
 impl Rule {
     #[cfg(test)]
-    pub(crate) const ALL: [Self; 20] = [
+    pub(crate) const ALL: [Self; 21] = [
         Self::LargeCallsWait,
         Self::SizesAreSeparate,
         Self::CallsWaitBelowCap,
@@ -62,6 +64,7 @@ impl Rule {
         Self::FilesInMemoryAreLimited,
         Self::SmallestVoterDecides,
         Self::LogFollowsIndex,
+        Self::WritesFitAnyVoter,
         Self::LogFollowsLatency,
         Self::StalledHoldersAreClosed,
         Self::HoldersAreEvicted,

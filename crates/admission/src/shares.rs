@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use crate::measurement::Measurement;
-use crate::parameters::CONNECTION_BYTES;
+use crate::parameters::{CONNECTION_BYTES, FLOOR_PARTS};
 use crate::plan::MemoryPlan;
 use crate::rules::Rule;
 
@@ -55,6 +55,8 @@ pub(crate) struct Shares {
     pub(crate) index: Figure,
     /// The size that the index can reach before any call has to give way.
     pub(crate) index_for_now: Figure,
+    /// The limit of what applying one write takes.
+    pub(crate) applying: Figure,
     /// The limit of the database's file; `u64::MAX` if that is on a disk.
     pub(crate) database: Figure,
     /// Whether the process is above its ceiling.
@@ -162,6 +164,7 @@ impl Shares {
 
         let of_voters = measured.peers.voters_index_max.filter(|_| Rule::SmallestVoterDecides.is_on());
         self.index.set(of_voters.map_or(own, |of_voters| own.min(of_voters)));
+        self.applying.set(plan.index_max(0).min(of_voters.unwrap_or(u64::MAX)) / FLOOR_PARTS);
 
         // In a tmpfs, writes stop at the database's ceiling.
         let ceiling = if measured.files.has_database { plan.lasting_ceiling() } else { plan.ceiling() };

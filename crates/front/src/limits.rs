@@ -152,6 +152,9 @@ pub const DIAGNOSIS_CONNECTION_TIME_MAX: Duration = Duration::from_secs(30);
 /// liveness probe would wait behind clients, and Kubernetes would restart a member that works.
 pub const PROBE_CONNECTIONS_MAX: usize = 8;
 
+/// The size of a request that names a member's peer URLs. Short URLs take over ten times their size once decoded.
+pub const MEMBER_URLS_BYTES_MAX: usize = 64 * 1024;
+
 /// Entries in one answer of `Keys.ListFolder`.
 pub const FOLDER_ENTRIES_MAX: usize = 1000;
 

@@ -19,8 +19,9 @@ use kvorum_api::etcdserverpb::{MemberListRequest, RangeRequest};
 use kvorum_api::{Code, GrpcMethod, SENT_ON_TEXT};
 use kvorum_member::core::{Core, Detachment};
 use kvorum_net::grpc::ClientLibrary;
-use kvorum_store::{decode_txn, has_too_many_ops, is_read_only, is_serializable_txn};
+use kvorum_store::{decode_txn, is_read_only, is_serializable_txn};
 
+use crate::services::kv::txn_size;
 use crate::services::routes::Route;
 use crate::transport::{Call, Status, decode};
 
@@ -82,8 +83,7 @@ fn needs_consensus(core: &Core, detachment: Detachment, method: GrpcMethod, mess
     match method {
         M::Range => decode::<RangeRequest>(message).is_ok_and(|range| !range.serializable),
         M::Txn => {
-            let ops_max = usize::try_from(core.config.requests.max_txn_ops).unwrap_or(usize::MAX);
-            !has_too_many_ops(message, ops_max)
+            txn_size::check_encoded(core, message).is_ok()
                 && decode_txn(message).is_ok_and(|txn| !(is_read_only(&txn) && is_serializable_txn(&txn)))
         }
         M::MemberList => decode::<MemberListRequest>(message).is_ok_and(|list| list.linearizable),

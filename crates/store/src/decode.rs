@@ -21,6 +21,9 @@ use known::{Rules, known_fields};
 /// Maximum nesting depth of transactions from clients. The default stack of a thread is enough to apply them.
 pub const NESTED_TXNS_MAX: usize = 128;
 
+/// The capacity of a `Vec` after its first push.
+const LIST_CAPACITY_MIN: usize = 4;
+
 const TXN_COMPARE: u64 = 1;
 const TXN_SUCCESS: u64 = 2;
 const TXN_FAILURE: u64 = 3;
@@ -74,6 +77,41 @@ fn exceeds(parts: &[&[u8]], ops_max: usize, levels_left: usize) -> bool {
     let Some(levels_left) = levels_left.checked_sub(1) else { return false };
 
     list(TXN_SUCCESS).chain(list(TXN_FAILURE)).any(|op| exceeds(&nested_parts(op), ops_left, levels_left))
+}
+
+/// An upper bound for the number of comparisons and operations for which decoding a transaction allocates memory.
+/// `--max-txn-ops` limits only each path through the nesting, so there can be hundreds of thousands.
+pub fn decoded_operations_max(txn: &[u8]) -> usize {
+    count_operations(txn, NESTED_TXNS_MAX)
+}
+
+fn count_operations(txn: &[u8], levels_left: usize) -> usize {
+    let (mut lengths, mut nested) = ([0; 3], 0);
+    let unread_bytes = for_each_message(txn, |list, op| {
+        if (TXN_COMPARE..=TXN_FAILURE).contains(&list) {
+            lengths[(list - TXN_COMPARE) as usize] += 1;
+        }
+        if let (TXN_SUCCESS | TXN_FAILURE, Some(levels_left)) = (list, levels_left.checked_sub(1)) {
+            let add = |kind, part| nested += if kind == OP_TXN { count_operations(part, levels_left) } else { 0 };
+            nested += for_each_message(op, add);
+        }
+    });
+
+    // The lenient decoder may still read the rest, in which each byte can take the room of an operation.
+    let capacities = lengths.map(|length| if length == 0 { 0 } else { LIST_CAPACITY_MIN.max(length) });
+    capacities.iter().sum::<usize>() + nested + unread_bytes
+}
+
+/// Passes the number and content of each length-delimited field to `visit`. Returns how many bytes are malformed.
+fn for_each_message<'a>(mut message: &'a [u8], mut visit: impl FnMut(u64, &'a [u8])) -> usize {
+    loop {
+        let rest_bytes = message.len();
+        match take_field(&mut message) {
+            Some((number, Content::Bytes(content))) => visit(number, content),
+            Some(_) => {}
+            None => return rest_bytes,
+        }
+    }
 }
 
 /// The parts of the transaction in an encoded operation. Another request in the operation replaces the parts before it.

@@ -57,7 +57,7 @@ pub use check::{
 };
 pub use decode::{
     DecodeError, NESTED_TXNS_MAX, decode, decode_deep_request, decode_request, decode_request_into, decode_txn,
-    has_too_many_ops,
+    decoded_operations_max, has_too_many_ops,
 };
 pub use error::{ApplyError, ApplyFailure, HistoryError, OpenError, ReadError, RecordError};
 pub use event::{Event, EventBatch, EventKind, Events, OmittedDeletions, Previous};

@@ -247,6 +247,17 @@ pub fn put_all(puts: impl IntoIterator<Item = pb::PutRequest>) -> pb::TxnRequest
     pb::TxnRequest { success: puts.into_iter().map(put_op).collect(), ..pb::TxnRequest::default() }
 }
 
+/// A transaction of `groups` times 1,024 reads. No path through its nesting has more than 128 operations.
+pub fn nested_reads(groups: usize) -> pb::TxnRequest {
+    use pb::request_op::Request::{RequestRange, RequestTxn};
+    let repeat = |request, count| pb::TxnRequest {
+        success: vec![pb::RequestOp { request: Some(request) }; count],
+        ..Default::default()
+    };
+    let group = repeat(RequestTxn(repeat(RequestRange(key_range("k")), 32)), 32);
+    repeat(RequestTxn(group), groups)
+}
+
 /// The range of one key.
 pub fn key_range(key: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_owned().into(), ..pb::RangeRequest::default() }

@@ -25,6 +25,9 @@ const GATHERED_BYTES_MAX: usize = 256 * 1024;
 /// A reply asks for its length, but its connection then holds about this part more, as measured with TLS.
 const OVERHEAD_PARTS: usize = 11;
 
+/// The operation that puts a short key takes so many times what the index needs beyond the key's encoded size.
+const APPLYING_BYTES_PER_GROWN_BYTE: u64 = 10;
+
 /// How often a waiting connection tries again.
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -35,6 +38,7 @@ const IDLE_CONNECTION_BYTES: usize = 30_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     TooManyRequests,
+    TooLarge,
     NoSpace,
 }
 
@@ -182,6 +186,11 @@ impl Connection {
     }
 
     async fn put(&self, bytes: usize, growth: u64, request: Charge, mut block: Block) -> Result<(), Failure> {
+        // Only very many short keys make the index grow by more than their size.
+        let applying_bytes = growth.saturating_sub(1) * bytes as u64 * APPLYING_BYTES_PER_GROWN_BYTE;
+        if applying_bytes > self.member.budget.applying_bytes_max() {
+            return Err(Failure::TooLarge);
+        }
         if !self.member.has_room(bytes) {
             return Err(Failure::NoSpace);
         }
@@ -197,7 +206,7 @@ impl Connection {
         let _memory = ([request, self.account.charge(Purpose::Call, WAITING_CALL_BYTES)], block);
         let index_growth = growth * bytes as u64;
         let since = Instant::now();
-        self.member.append(Entry { bytes, index_growth, grant, _memory, since, applied });
+        self.member.append(Entry { bytes, applying_bytes, index_growth, grant, _memory, since, applied });
         is_applied.await.ok();
         self.time_in_log.set(since.elapsed());
         Ok(())

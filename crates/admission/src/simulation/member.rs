@@ -58,6 +58,8 @@ pub(super) struct Member {
 /// A write in the log, which stays there even if its connection ends.
 pub(super) struct Entry {
     pub(super) bytes: usize,
+    /// The memory that applying the write takes, including `index_growth`.
+    pub(super) applying_bytes: u64,
     pub(super) index_growth: u64,
     pub(super) grant: Charge,
     pub(super) _memory: ([Charge; 2], Block),
@@ -267,6 +269,8 @@ impl Member {
         let mut indexed_bytes = 0;
         for entry in entries {
             if !self.has_alarm.get() {
+                let _decoded =
+                    self.process.allocate(0, entry.applying_bytes.saturating_sub(entry.index_growth) as usize);
                 for _ in 0..proposers {
                     self.process.index_bytes.update(|bytes| bytes + entry.index_growth);
                     if entry.index_growth > SMALL_HOLDING_BYTES as u64 {

@@ -51,6 +51,11 @@ fn needed_for(rule: Rule) -> (Mix, Fault) {
         Rule::FilesInMemoryAreLimited => (Mix::plain(LARGE_PUT, 300, 1).with(|mix| mix.has_tmpfs = true), AboveLimit),
         Rule::SmallestVoterDecides => (Mix::plain(IMPORT, 10, 100).with(add_small_voter), VoterAboveLimit),
         Rule::LogFollowsIndex => (Mix::plain(IMPORT, 10, 100).with(add_small_voter), VoterAboveLimit),
+        Rule::WritesFitAnyVoter => (
+            Mix::plain(Call::Put { bytes: 1_400_000, growth: 4 }, 100, 3)
+                .with(|mix| (mix.index_bytes, mix.machine.program_bytes) = (160 * MIB, 50 * MIB)),
+            AboveLimit,
+        ),
         Rule::LogFollowsLatency => {
             (Mix::plain(LARGE_PUT, 500, 1).with(|mix| mix.plan = MemoryPlan { limit: 2_048 * MIB }), LogIsLong)
         }

@@ -1,15 +1,16 @@
 //! The Cluster service: lists members and changes the membership. Response headers carry no revision, as in etcd.
 
 use bytes::Bytes;
-use kvorum_api::MemberId;
 use kvorum_api::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
+use kvorum_api::{EtcdError, MemberId};
 use kvorum_member::core::Core;
 use kvorum_member::forwarding::membership_changes;
 use kvorum_peer::Dialer;
 
+use crate::limits::MEMBER_URLS_BYTES_MAX;
 use crate::thread::Callers;
 use crate::transport::{Call, Status, decode, frame_of};
 
@@ -23,7 +24,7 @@ pub async fn member_list(core: &Core, callers: &Callers, call: &Call, message: B
 }
 
 pub async fn member_add(core: &Core, message: Bytes) -> Result<Bytes, Status> {
-    let request: MemberAddRequest = decode(&message)?;
+    let request: MemberAddRequest = decode(check_size(&message)?)?;
     let (member, members) = membership_changes::add(core, &request.peer_urls, request.is_learner).await?;
     let members = members.iter().map(to_wire).collect();
     let member = Some(to_wire(&member));
@@ -37,7 +38,7 @@ pub async fn member_remove(core: &Core, message: Bytes) -> Result<Bytes, Status>
 }
 
 pub async fn member_update(core: &Core, message: Bytes) -> Result<Bytes, Status> {
-    let request: MemberUpdateRequest = decode(&message)?;
+    let request: MemberUpdateRequest = decode(check_size(&message)?)?;
     let members =
         membership_changes::update(core, MemberId(request.id), &request.peer_urls).await?.iter().map(to_wire).collect();
     Ok(frame_of(&MemberUpdateResponse { header: core.response_header(0), members }))
@@ -49,6 +50,10 @@ pub async fn member_promote(core: &Core, dialer: &Dialer, call: &Call, message: 
     let members = members.iter().map(to_wire).collect();
     core.metrics.learner_promote_successes.increment();
     Ok(frame_of(&MemberPromoteResponse { header: core.response_header(0), members }))
+}
+
+fn check_size(message: &Bytes) -> Result<&Bytes, EtcdError> {
+    if message.len() > MEMBER_URLS_BYTES_MAX { Err(EtcdError::RequestTooLarge) } else { Ok(message) }
 }
 
 fn to_wire(member: &kvorum_store::Member) -> Member {

@@ -6,7 +6,7 @@ pub mod log_entry;
 mod pending_reply;
 pub mod range_reply;
 mod store_reply;
-mod txn_size;
+pub mod txn_size;
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum_admission::parameters::{LARGE_MESSAGE_BYTES_MIN, SMALL_WRITE_BYTES, WAITING_CALL_BYTES};
+use kvorum_admission::parameters::{MODEST_BYTES, SMALL_WRITE_BYTES, WAITING_CALL_BYTES};
 use kvorum_admission::{Charge, Grant, Pool, Purpose};
 use kvorum_api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use kvorum_api::tickets::Ticket;
@@ -22,8 +22,8 @@ use kvorum_api::{EtcdError, GrpcMethod, LogIndex};
 use kvorum_member::core::Core;
 use kvorum_replica::Outcome;
 use kvorum_store::{
-    Access, DecodeError, RequestKind, check_delete_range, check_put, check_range, check_txn, decode_txn,
-    has_too_many_ops, is_read_only, is_serializable_txn, put_cost, txn_cost,
+    Access, DecodeError, RequestKind, check_delete_range, check_put, check_range, check_txn, decode_txn, is_read_only,
+    is_serializable_txn, put_cost, txn_cost,
 };
 use kvorum_telemetry::metrics::RequestType;
 use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, canonical_txn, wrap};
@@ -123,8 +123,34 @@ impl Kv {
             KvMethod::Put => self.put(&call, message),
             KvMethod::DeleteRange => delete_range(message),
             KvMethod::Compact => compact(message),
-            KvMethod::Txn => self.txn(&call, &message, &mut respond),
+            KvMethod::Txn => match txn_size::check_encoded(&self.context.core, &message) {
+                Ok(..=MODEST_BYTES) => self.txn(&call, &message, &mut respond),
+                Ok(bytes) => {
+                    return drop(tokio::task::spawn_local(
+                        Rc::clone(self).decode_in_turn(bytes, call, message, respond),
+                    ));
+                }
+                Err(error) => Err(error.into()),
+            },
         };
+        self.carry_out(work, method, call, respond);
+    }
+
+    /// Starts a transaction that takes `decoded_bytes`, once that memory is granted. Each thread might otherwise decode
+    /// one at the same time.
+    async fn decode_in_turn(self: Rc<Self>, decoded_bytes: usize, call: Call, message: Bytes, mut respond: Responder) {
+        // A call must not wait for a grant while it has one.
+        let account = Rc::clone(respond.account());
+        respond.count_request(Purpose::Call, message.len());
+        let work = match respond.unless_canceled(account.grant_for_work(decoded_bytes)).await {
+            Some(_grant) => self.txn(&call, &message, &mut respond),
+            None => Err(Status::canceled()),
+        };
+        self.carry_out(work, KvMethod::Txn, call, respond);
+    }
+
+    #[inline(always)]
+    fn carry_out(self: &Rc<Self>, work: Result<Work, Status>, method: KvMethod, call: Call, respond: Responder) {
         match work {
             Ok(Work::Read(request)) => self.read(PendingRead { call, request, respond, held: None }),
             Ok(Work::Write(write)) => self.propose(&call, write, respond),
@@ -180,18 +206,15 @@ impl Kv {
     }
 
     fn txn(&self, call: &Call, message: &Bytes, respond: &mut Responder) -> Result<Work, Status> {
-        let ops_max = usize::try_from(self.context.core.config.requests.max_txn_ops).unwrap_or(usize::MAX);
-        if message.len() >= LARGE_MESSAGE_BYTES_MIN && has_too_many_ops(message, ops_max) {
-            return Err(EtcdError::TooManyOps.into());
-        }
-
         let request = decode_txn(message).map_err(|error| match error {
             // etcd counts each nesting level as an operation.
             DecodeError::NestedTooDeeply => EtcdError::TooManyOps.into(),
             DecodeError::Malformed(error) => malformed(&error),
         })?;
-        check_txn(&request, ops_max)?;
+        check_txn(&request, txn_size::ops_max(&self.context.core))?;
         if is_read_only(&request) {
+            // Unlike a write, a read stays decoded while it waits.
+            respond.count_request(Purpose::Call, message.len() + txn_size::own_bytes(&request));
             return Ok(Work::Read(ReadRequest::Txn(request)));
         }
 

@@ -355,6 +355,23 @@ fn invalid_requests() {
     });
 }
 
+#[test]
+fn peer_urls_have_at_most_64_kib() {
+    run(async {
+        let (_member, client, _) = member_with_data().await;
+        // An empty URL takes two bytes.
+        for (count, error) in [(32 * 1024, "given member URLs are invalid"), (32 * 1024 + 1, "request is too large")] {
+            let peer_urls = vec![String::new(); count];
+            let add = pb::MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: false };
+            let added = client.cluster().member_add(add).await.map(drop);
+            let updated = client.cluster().member_update(pb::MemberUpdateRequest { id: 0, peer_urls }).await.map(drop);
+            for result in [added, updated] {
+                assert_eq!(result.expect_err("a refusal").message(), format!("etcdserver: {error}"));
+            }
+        }
+    });
+}
+
 fn txn(success: Vec<Request>) -> pb::TxnRequest {
     let success = success.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect();
     pb::TxnRequest { success, ..pb::TxnRequest::default() }

@@ -191,18 +191,18 @@ fn txn_of(operations: impl Iterator<Item = pb::request_op::Request>) -> pb::TxnR
 #[tokio::test]
 async fn a_transaction_that_copies_more_values_than_fit_into_memory_is_refused() {
     let member = start_limited("-d 500000", &["--value-budget-bytes=0"]).expect("it starts");
-    put_megabytes(&member, 104).await;
+    put_megabytes(&member, 30).await;
     let touch_all = async || {
         let put =
             |number| pb::PutRequest { key: format!("large/{number}").into(), ignore_value: true, ..Default::default() };
-        member.client().kv().txn(txn_of((0..104).map(put).map(pb::request_op::Request::RequestPut))).await.map(drop)
+        member.client().kv().txn(txn_of((0..30).map(put).map(pb::request_op::Request::RequestPut))).await.map(drop)
     };
     assert_eq!(touch_all().await.expect_err("a refusal").message(), "etcdserver: request is too large");
 
-    for number in 4..104 {
+    for number in 20..30 {
         member.client().put(&format!("large/{number}"), "small").await;
     }
-    touch_all().await.expect("the same request copies little now");
+    touch_all().await.expect("the same request copies less now");
 }
 
 #[tokio::test]

@@ -3,51 +3,67 @@
 //! A transaction must be refused before it enters the log. Afterwards every member has to apply it, also after a
 //! restart.
 
-use kvorum_admission::Budget;
+use kvorum_admission::parameters::LARGE_MESSAGE_BYTES_MIN;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::TxnRequest;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_member::core::Core;
-use kvorum_store::sum_over_puts;
+use kvorum_store::{decoded_operations_max, has_too_many_ops, sum_over_puts};
 
+use crate::limits::COUNTED_REQUEST_BYTES_MIN;
 use crate::thread::on_reader_pool;
 use crate::transport::Status;
 
 /// About what one operation takes once it is decoded.
 const OPERATION_BYTES: usize = 200;
 
-/// A copied value is in memory twice until the database has committed it, and once more in its event.
-const COPIES: u64 = 3;
+/// What one operation takes until its entry is applied, with its key in the index, its event and its reply. Measured
+/// with puts.
+const APPLIED_OPERATION_BYTES: usize = 700;
 
-/// The copied values may take this part of the memory limit, so that a start can replay their transaction.
-const COPIED_PARTS_OF_LIMIT: u64 = 5;
+/// Checks a transaction before it is decoded, and returns the memory that decoding it takes.
+pub fn check_encoded(core: &Core, message: &[u8]) -> Result<usize, EtcdError> {
+    if message.len() < COUNTED_REQUEST_BYTES_MIN {
+        return Ok(0);
+    }
+    if message.len() >= LARGE_MESSAGE_BYTES_MIN && has_too_many_ops(message, ops_max(core)) {
+        return Err(EtcdError::TooManyOps);
+    }
 
-/// The memory for the operations of nested transactions. They can be hundreds of thousands, because `--max-txn-ops`
-/// limits only each path through the nesting.
+    let operations = decoded_operations_max(message);
+    if (operations * APPLIED_OPERATION_BYTES) as u64 > core.budget.applying_bytes_max() {
+        return Err(EtcdError::RequestTooLarge);
+    }
+    Ok(operations * OPERATION_BYTES)
+}
+
+/// The value of `--max-txn-ops`.
+pub fn ops_max(core: &Core) -> usize {
+    usize::try_from(core.config.requests.max_txn_ops).unwrap_or(usize::MAX)
+}
+
+/// The memory for the operations of a transaction, without those that are nested in them.
+pub fn own_bytes(txn: &TxnRequest) -> usize {
+    (txn.compare.len() + txn.success.len() + txn.failure.len()) * OPERATION_BYTES
+}
+
+/// The memory for the operations of nested transactions.
 pub fn nested_bytes(txn: &TxnRequest) -> usize {
     let bytes = txn.success.iter().chain(&txn.failure).map(|op| match &op.request {
-        Some(Request::RequestTxn(nested)) => {
-            let operations = nested.compare.len() + nested.success.len() + nested.failure.len();
-            operations * OPERATION_BYTES + nested_bytes(nested)
-        }
+        Some(Request::RequestTxn(nested)) => own_bytes(nested) + nested_bytes(nested),
         _ => 0,
     });
     bytes.sum()
 }
 
-/// The bytes of stored values that one transaction may write again, with `ignore_value`. That cannot be done in slices.
-fn copied_bytes_max(budget: &Budget) -> u64 {
-    let plan = budget.plan();
-    (plan.limit / COPIED_PARTS_OF_LIMIT).min((budget.capacity() as u64 + 2 * plan.margin()) / COPIES)
-}
-
 /// Whether the transaction would fail [`check_copies`] if each value was as large as a request can be.
 pub fn may_copy_too_much(core: &Core, txn: &TxnRequest) -> bool {
     let copies = sum_over_puts(txn, &|put| put.ignore_value.into());
-    copies.saturating_mul(core.config.requests.max_request_bytes) > copied_bytes_max(&core.budget)
+    copies.saturating_mul(core.config.requests.max_request_bytes) > core.budget.applying_bytes_max()
 }
 
 /// Fails with "request is too large" if the puts with `ignore_value` would copy too many bytes of stored values.
+/// That cannot be done in slices.
 pub async fn check_copies(core: &Core, txn: TxnRequest) -> Result<(), Status> {
     // Apply all committed writes first, or this member could measure outdated values.
     core.linearize().await?;
@@ -56,7 +72,7 @@ pub async fn check_copies(core: &Core, txn: TxnRequest) -> Result<(), Status> {
     let reader = core.reader.clone();
     let size = move |key: &[u8]| reader.current_size(key).unwrap_or(0) as u64;
     let sum = move || sum_over_puts(&txn, &|put| if put.ignore_value { size(&put.key) } else { 0 });
-    if on_reader_pool(sum).await? > copied_bytes_max(&core.budget) {
+    if on_reader_pool(sum).await? > core.budget.applying_bytes_max() {
         Err(EtcdError::RequestTooLarge.into())
     } else {
         Ok(())

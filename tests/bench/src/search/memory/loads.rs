@@ -4,9 +4,10 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
+use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb as pb;
 use kvorum_base::random::{Random, mix};
-use kvorum_testkit::client::{key_range, put, watch_all};
+use kvorum_testkit::client::{key_range, nested_reads, put, watch_all};
 use kvorum_testkit::{Client, http, wait};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -17,6 +18,9 @@ use super::web_sockets::watch_by_web_sockets;
 
 /// How long a client of the fleet waits for its reply. After its connection was closed, it may not get another one.
 const FLEET_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The load generator needs 13 MB for each of the largest.
+const NESTED_TXNS: usize = 30;
 
 /// The keys with which the store is filled.
 #[derive(Clone, Copy, Debug)]
@@ -93,6 +97,11 @@ pub enum Load {
     Grants {
         connections: usize,
     },
+    /// Transactions, each with so many groups of 1,024 nested reads. They may be refused as too large.
+    NestedTxns {
+        connections: usize,
+        groups: usize,
+    },
     FanOut(FanOut),
     Candidates {
         connections: usize,
@@ -118,6 +127,7 @@ impl Load {
             0 | 1 => Self::Puts { connections, calls: 300, bytes: pick(random, &[5_000, 60_000, 300_000, 1_000_000]) },
             2 => Self::Reads { connections, calls: 300, is_stalled },
             3 => Self::Lists { connections: connections.min(100), is_stalled },
+            4 if is_stalled => Self::NestedTxns { connections, groups: pick(random, &[2, 14, 64]) },
             4 => Self::LeakedWatches { connections },
             5 if is_stalled => Self::Candidates { connections },
             5 => Self::Grants { connections },
@@ -177,6 +187,7 @@ impl Load {
                 let grant = async |one: &Client| one.lease().lease_grant(pb::LeaseGrantRequest { ttl: 5, id: 0 }).await;
                 try_join_all(clients.iter().cycle().take(1_000).map(grant)).await.map(drop)
             }
+            Self::NestedTxns { connections, groups } => send_nested_txns(url, connections, groups).await,
             Self::FanOut(fan_out) => fan_out.run(url).await,
             Self::Candidates { connections } => campaign_behind_large_value(url, connections).await,
             Self::DeleteAll { watchers } => {
@@ -324,6 +335,15 @@ async fn leak_watches(url: &str, connections: usize) -> Result<(), Status> {
         println!("    {closed} connections with leaked watches were closed");
     }
     Ok(())
+}
+
+async fn send_nested_txns(url: &str, connections: usize, groups: usize) -> Result<(), Status> {
+    let (clients, txn) = (Vec::from_iter((0..connections).map(|_| Client::new(url))), nested_reads(groups));
+    let send = async |client: &Client| match client.kv().txn(txn.clone()).await {
+        Err(status) if status.message() != EtcdError::RequestTooLarge.text() => Err(status),
+        _ => Ok(()),
+    };
+    try_join_all(clients.iter().cycle().take(NESTED_TXNS).map(send)).await.map(drop)
 }
 
 async fn recover(client: &Client) -> Result<(), Status> {

@@ -3,13 +3,15 @@
 use futures_util::future::join_all;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb as pb;
-use kvorum_testkit::client::put;
+use kvorum_testkit::client::{nested_reads, put};
 use kvorum_testkit::process::{Cluster, Member, Program};
 use kvorum_testkit::slow_disk::SlowDisk;
 use kvorum_testkit::wait::until_value;
-use kvorum_testkit::{command, http, tools, usage};
+use kvorum_testkit::{Client, command, http, tools, usage};
 
-use super::{FLAGS, LIMIT_MIB, MOUNT_GROUP, Peak, delete_all, fill, limited, long_keys, set_limit, until_writable};
+use super::{
+    FLAGS, LIMIT_MIB, MOUNT_GROUP, Peak, delete_all, fill, limited, long_keys, set_limit, start, until_writable,
+};
 use crate::containers::{as_mounted, with_mounts};
 
 #[tokio::test]
@@ -99,4 +101,20 @@ async fn a_database_in_a_tmpfs_stops_growing_before_the_memory_is_full() {
     member.client().compact(revision, true).await.expect("a compaction");
     member.client().maintenance().defragment(pb::DefragmentRequest {}).await.expect("a defragmentation");
     until_writable(&member.client()).await;
+}
+
+#[tokio::test]
+async fn nested_transactions_do_not_fill_a_member_whose_index_is_full() {
+    let Some((member, peak)) = start() else { return };
+    fill(&member.client()).await;
+
+    for (groups, refusal) in [(5, None), (6, Some(EtcdError::RequestTooLarge)), (64, Some(EtcdError::RequestTooLarge))]
+    {
+        let send = async |_| Client::new(member.url()).kv().txn(nested_reads(groups)).await;
+        for result in join_all((0..20).map(send)).await {
+            let error = result.err().map(|status| status.message().to_owned());
+            assert_eq!(error.as_deref(), refusal.map(EtcdError::text), "{groups} groups");
+        }
+    }
+    peak.check();
 }
