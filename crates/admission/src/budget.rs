@@ -218,6 +218,11 @@ impl Budget {
         if Rule::WritesFitAnyVoter.is_on() { self.shares.applying.get() } else { u64::MAX }
     }
 
+    /// What users and roles may take of the index. One entry, such as the deletion of a role, can write them all again.
+    pub fn auth_bytes_max(&self) -> u64 {
+        2 * 2 * self.shares.applying.get()
+    }
+
     /// How large the database's file may be; `None` if it is on a disk.
     #[inline]
     pub fn database_file_max(&self) -> Option<u64> {

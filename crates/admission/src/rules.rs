@@ -41,6 +41,8 @@ pub(crate) enum Rule {
     HoldersAreEvicted,
     /// Just before an OOM kill, far fewer connections are accepted and spared from eviction, and they get few streams.
     ConnectionsGiveWay,
+    /// Just before an OOM kill, every connection that holds much is closed, if closing the largest would not be enough.
+    CountsAreDistrusted,
     /// A thread that has taken much measures the process itself.
     ThreadsMeasure,
     /// Requests are dropped on arrival, and no connection is accepted, if evictions have not freed enough.
@@ -49,7 +51,7 @@ pub(crate) enum Rule {
 
 impl Rule {
     #[cfg(test)]
-    pub(crate) const ALL: [Self; 21] = [
+    pub(crate) const ALL: [Self; 22] = [
         Self::LargeCallsWait,
         Self::SizesAreSeparate,
         Self::CallsWaitBelowCap,
@@ -69,6 +71,7 @@ impl Rule {
         Self::StalledHoldersAreClosed,
         Self::HoldersAreEvicted,
         Self::ConnectionsGiveWay,
+        Self::CountsAreDistrusted,
         Self::ThreadsMeasure,
         Self::RequestsAreDropped,
     ];

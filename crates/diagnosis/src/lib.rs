@@ -100,8 +100,9 @@ pub enum TooLarge {
     Items(usize),
 }
 
-/// Checks an encoded [`ExamineRequest`]. A megabyte of empty reports would take hundreds of megabytes when decoded.
-pub fn check_encoded(message: &[u8]) -> Result<(), TooLarge> {
+/// Checks an encoded [`ExamineRequest`], and returns the number of items in its lists. A megabyte of empty reports would
+/// take hundreds of megabytes when decoded.
+pub fn check_encoded(message: &[u8]) -> Result<usize, TooLarge> {
     const REPORTS: u64 = 2;
     const SILENT_ENDPOINTS: u64 = 3;
     let length = bytes_fields(message, REPORTS).count().max(bytes_fields(message, SILENT_ENDPOINTS).count());
@@ -111,7 +112,7 @@ pub fn check_encoded(message: &[u8]) -> Result<(), TooLarge> {
 
     match count_list_items(message, ExamineRequest::FIELDS) {
         items if items > EXAMINED_ITEMS_MAX => Err(TooLarge::Items(items)),
-        _ => Ok(()),
+        items => Ok(items),
     }
 }
 

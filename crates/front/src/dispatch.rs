@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use http::HeaderMap;
 use kvorum_admission::{Account, Purpose};
+use kvorum_api::fields::bytes_field;
 use kvorum_api::{Code, EtcdError, GrpcMethod};
 use kvorum_auth::Identity;
 use kvorum_auth::matrix::{self, DeferredCheck, RequiredIdentity};
@@ -275,6 +276,8 @@ impl Dispatcher {
     ) -> Result<Bytes, Status> {
         let begin = |part, message, respond| self.serve_if_able(part, message, respond);
         let parts = Parts::new(&begin, &self.watch, call, respond);
+        // The first field of each request is the name, or has the key that begins with it.
+        let _name = parts.count_copies(bytes_field(message, 1).unwrap_or_default())?;
         let result = match method {
             CompositeMethod::Lock => lock::lock(&parts, message, respond).await,
             CompositeMethod::Unlock => lock::unlock(&parts, message).await,
@@ -295,7 +298,7 @@ impl Dispatcher {
     ) -> Result<Bytes, Status> {
         use TaskMethod as T;
         let CallContext { core, callers, .. } = &*self.context;
-        let Resources { dialer, defragmentation, answers, long_key_list_turn, .. } = &*self.resources;
+        let Resources { dialer, defragmentation, answers, long_key_list_turn, alarm_turn, .. } = &*self.resources;
         let diagnostics = Diagnostics { core, dialer, answers, has_password: call.credentials.has_password() };
 
         match method {
@@ -308,7 +311,7 @@ impl Dispatcher {
             T::MemberRemove => cluster::member_remove(core, message).await,
             T::MemberUpdate => cluster::member_update(core, message).await,
             T::MemberPromote => cluster::member_promote(core, dialer, call, message).await,
-            T::Alarm => maintenance::alarm(core, message).await,
+            T::Alarm => maintenance::alarm(core, alarm_turn, message).await,
             T::Status => maintenance::status(core, call),
             T::Defragment => maintenance::defragment(defragmentation, message).await,
             T::MoveLeader => maintenance::move_leader(core, message).await,
@@ -324,7 +327,7 @@ impl Dispatcher {
             T::Activity => diagnostics.activity(message).await,
             T::SlowRequests => diagnostics.slow_requests(message).await,
             T::Diagnose => diagnostics.diagnose(message).await,
-            T::Examine => diagnostics.examine(message).await,
+            T::Examine => diagnostics.examine(account, message).await,
             T::Report => diagnostics.report(message).await,
         }
     }

@@ -155,6 +155,16 @@ pub const PROBE_CONNECTIONS_MAX: usize = 8;
 /// The size of a request that names a member's peer URLs. Short URLs take over ten times their size once decoded.
 pub const MEMBER_URLS_BYTES_MAX: usize = 64 * 1024;
 
+/// With this many active alarms, clients can raise no more. They may name any member, and each status lists them all.
+pub const ALARMS_MAX: usize = 128;
+
+/// The copies that a call of the Lock or Election service makes of its name: in its key, in the range of its queue, in
+/// its watchers, and in the requests that join and leave the queue.
+pub const NAME_COPIES: usize = 12;
+
+/// What one item of a list in a report takes while it is examined.
+pub const EXAMINED_ITEM_BYTES: usize = 400;
+
 /// Entries in one answer of `Keys.ListFolder`.
 pub const FOLDER_ENTRIES_MAX: usize = 1000;
 

@@ -488,12 +488,13 @@ impl Command {
         }
     }
 
-    /// Whether the entry may write stored values again, as a put with `ignore_value` does.
+    /// Whether the entry may write stored values again, as a put with `ignore_value` or a change of a role does.
     fn may_copy_values(self, request: &InternalRaftRequest) -> bool {
         match self {
             Self::Request => {
                 request.put.as_ref().is_some_and(|put| put.ignore_value)
                     || request.txn.as_ref().is_some_and(txn_may_copy_values)
+                    || RequestKind::of(request).is_some_and(rewrites_user_or_role)
             }
             Self::DeepRequest => true,
             Self::Other => false,
@@ -549,6 +550,13 @@ fn is_expensive_txn(txn: &TxnRequest) -> bool {
             Some(Request::RequestTxn(_)) => true,
             Some(Request::RequestPut(_)) | None => false,
         })
+}
+
+/// A user or role is one record, which each change writes as a whole.
+fn rewrites_user_or_role(kind: RequestKind) -> bool {
+    use RequestKind as K;
+    matches!(kind, K::AuthUserChangePassword | K::AuthUserGrantRole | K::AuthUserRevokeRole)
+        || matches!(kind, K::AuthRoleGrantPermission | K::AuthRoleRevokePermission | K::AuthRoleDelete)
 }
 
 fn txn_may_copy_values(txn: &TxnRequest) -> bool {

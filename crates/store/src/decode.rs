@@ -21,9 +21,6 @@ use known::{Rules, known_fields};
 /// Maximum nesting depth of transactions from clients. The default stack of a thread is enough to apply them.
 pub const NESTED_TXNS_MAX: usize = 128;
 
-/// The capacity of a `Vec` after its first push.
-const LIST_CAPACITY_MIN: usize = 4;
-
 const TXN_COMPARE: u64 = 1;
 const TXN_SUCCESS: u64 = 2;
 const TXN_FAILURE: u64 = 3;
@@ -79,27 +76,24 @@ fn exceeds(parts: &[&[u8]], ops_max: usize, levels_left: usize) -> bool {
     list(TXN_SUCCESS).chain(list(TXN_FAILURE)).any(|op| exceeds(&nested_parts(op), ops_left, levels_left))
 }
 
-/// An upper bound for the number of comparisons and operations for which decoding a transaction allocates memory.
+/// An upper bound for the number of comparisons and operations in an encoded transaction, with nested ones.
 /// `--max-txn-ops` limits only each path through the nesting, so there can be hundreds of thousands.
 pub fn decoded_operations_max(txn: &[u8]) -> usize {
     count_operations(txn, NESTED_TXNS_MAX)
 }
 
 fn count_operations(txn: &[u8], levels_left: usize) -> usize {
-    let (mut lengths, mut nested) = ([0; 3], 0);
+    let mut count = 0;
     let unread_bytes = for_each_message(txn, |list, op| {
-        if (TXN_COMPARE..=TXN_FAILURE).contains(&list) {
-            lengths[(list - TXN_COMPARE) as usize] += 1;
-        }
+        count += usize::from(matches!(list, TXN_COMPARE | TXN_SUCCESS | TXN_FAILURE));
         if let (TXN_SUCCESS | TXN_FAILURE, Some(levels_left)) = (list, levels_left.checked_sub(1)) {
-            let add = |kind, part| nested += if kind == OP_TXN { count_operations(part, levels_left) } else { 0 };
-            nested += for_each_message(op, add);
+            let add = |kind, part| count += if kind == OP_TXN { count_operations(part, levels_left) } else { 0 };
+            count += for_each_message(op, add);
         }
     });
 
-    // The lenient decoder may still read the rest, in which each byte can take the room of an operation.
-    let capacities = lengths.map(|length| if length == 0 { 0 } else { LIST_CAPACITY_MIN.max(length) });
-    capacities.iter().sum::<usize>() + nested + unread_bytes
+    // The lenient decoder may still find operations in the rest.
+    count + unread_bytes
 }
 
 /// Passes the number and content of each length-delimited field to `visit`. Returns how many bytes are malformed.

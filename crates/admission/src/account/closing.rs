@@ -115,10 +115,17 @@ impl Accounts {
 
         // A thread's connections do not pay for those of another thread, nor for a program that embeds the member.
         let held: usize = by_class.iter().sum();
-        let mut excess = (budget.excess_bytes() / budget.threads()).min(held.saturating_sub(spared));
-        while let (1.., Some((_, freed_bytes, holder))) = (excess, ranked.pop()) {
-            excess = excess.saturating_sub(freed_bytes);
-            holder.close(Closing { reason: ClosingReason::Evicted, held_bytes: holder.evictable_bytes() });
+        let own_excess = budget.excess_bytes() / budget.threads();
+        let mut excess = own_excess.min(held.saturating_sub(spared));
+
+        // Just before an OOM kill, counts that do not explain the excess have missed something.
+        let is_unexplained = excess < own_excess && budget.is_kill_near() && Rule::CountsAreDistrusted.is_on();
+        for (_, freed_bytes, holder) in ranked.into_iter().rev() {
+            let held_bytes = holder.evictable_bytes();
+            if excess > 0 || (is_unexplained && held_bytes > MODEST_BYTES) {
+                excess = excess.saturating_sub(freed_bytes);
+                holder.close(Closing { reason: ClosingReason::Evicted, held_bytes });
+            }
         }
         eviction
     }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::member::{Entry, Member};
 use super::mix::{Call, MIB};
 use super::process::Block;
-use crate::parameters::{CONNECTION_BYTES, SMALL_HOLDING_BYTES, SMALL_WRITE_BYTES, WAITING_CALL_BYTES};
+use crate::parameters::{CONNECTION_BYTES, SMALL_HOLDING_BYTES, SMALL_WRITE_BYTES, STALL_TIME_MAX, WAITING_CALL_BYTES};
 use crate::{Account, Charge, Grant, Pool, Purpose};
 
 /// The sizes of the server.
@@ -96,7 +96,7 @@ impl Connection {
     pub(super) async fn call(&self, call: Call) -> Result<(), Failure> {
         self.travel().await;
         let request_bytes = match call {
-            Call::Put { bytes, .. } | Call::Forwarded { bytes } => bytes,
+            Call::Put { bytes, .. } | Call::Forwarded { bytes } | Call::Miscounted { bytes } => bytes,
             _ => 100,
         };
         let (request, block) = self.receive(request_bytes).await?;
@@ -109,6 +109,12 @@ impl Connection {
             Call::List { bytes } => self.reply(bytes, SLICE_BYTES).await,
             Call::Events { bytes } => self.send_events(bytes).await,
             Call::Sort { bytes } => self.sort(bytes).await,
+            Call::Miscounted { .. } => {
+                drop(request);
+                let _held = (self.account.charge(Purpose::Call, SMALL_HOLDING_BYTES), block);
+                sleep(STALL_TIME_MAX).await;
+                Ok(())
+            }
             Call::Watch { bytes } => self.watch(bytes).await,
         }
     }

@@ -74,6 +74,10 @@ pub(super) enum Call {
     Sort {
         bytes: usize,
     },
+    /// A call that keeps a copy of its request for a while, of which the server fails to count all but a small part.
+    Miscounted {
+        bytes: usize,
+    },
     /// Watchers that stay until their connection ends.
     Watch {
         bytes: usize,
@@ -187,7 +191,7 @@ impl Mix {
     pub(super) fn is_orderly(&self) -> bool {
         let is_orderly = |flood: &Flood| match flood.call {
             Call::Watch { bytes } if bytes < 1_000 => true,
-            Call::Put { growth: 1.., .. } | Call::Sort { .. } => false,
+            Call::Put { growth: 1.., .. } | Call::Sort { .. } | Call::Miscounted { .. } => false,
             _ => flood.connections <= 10 && !flood.is_stalled,
         };
         let is_measured = self.machine.measuring_delay.is_zero() && !self.has_tmpfs;

@@ -69,6 +69,7 @@ fn needed_for(rule: Rule) -> (Mix, Fault) {
             }),
             AboveLimit,
         ),
+        Rule::CountsAreDistrusted => (Mix::plain(Call::Miscounted { bytes: 1_400_000 }, 10, 30), AboveLimit),
         Rule::ThreadsMeasure => (
             Mix::plain(Call::Put { bytes: 60_000, growth: 0 }, 6_000, 1).with(|mix| {
                 mix.machine.measuring_delay = Duration::from_millis(50);

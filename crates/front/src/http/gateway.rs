@@ -399,8 +399,9 @@ impl RequestMessages {
         account: &Rc<Account>,
     ) -> Self {
         let body_bytes = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+        let json_bytes_max = message_bytes_max.saturating_mul(JSON_BYTES_PER_BYTE_MAX);
         Self {
-            grant_bytes: body_bytes.unwrap_or(usize::MAX).saturating_mul(2).min(message_bytes_max),
+            grant_bytes: body_bytes.unwrap_or(message_bytes_max).min(json_bytes_max).saturating_mul(2),
             body,
             reader: BodyReader::new(fields),
             chunk: Bytes::new(),

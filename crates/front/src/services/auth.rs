@@ -6,7 +6,8 @@ use std::rc::Rc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kvorum_admission::Account;
+use kvorum_admission::parameters::SMALL_WRITE_BYTES;
+use kvorum_admission::{Account, Charge, Pool};
 use kvorum_api::etcdserverpb::{
     AuthRoleGrantPermissionRequest, AuthStatusRequest, AuthenticateRequest, InternalAuthenticateRequest,
     InternalRaftRequest,
@@ -68,13 +69,6 @@ pub async fn answer(
     };
 
     check_names(&request)?;
-    let grows = matches!(method, M::UserAdd | M::UserGrantRole | M::RoleAdd | M::RoleGrantPermission);
-    if grows && core.quota().is_auth_full() {
-        check_admin_before_work(core, call).await?;
-        if !space::make_room(core, 1).await && core.quota().is_auth_full() {
-            return Err(EtcdError::NoSpace.into());
-        }
-    }
     if matches!(method, M::UserAdd | M::UserChangePassword) {
         hash_password(core, call, &mut request).await?;
     }
@@ -82,10 +76,26 @@ pub async fn answer(
         check_unambiguous(core, call, grant).await?;
     }
 
+    // A password can always be changed, unless the caller brings a hash of any length.
+    let grows = matches!(method, M::UserAdd | M::UserGrantRole | M::RoleAdd | M::RoleGrantPermission)
+        || (method == M::UserChangePassword && message.len() > SMALL_WRITE_BYTES);
+    let _room = if grows { Some(room_to_grow(core, call, account, message.len()).await?) } else { None };
+
     let reply_bytes = core.reader.auth().reply_bytes(&request);
     let _held = account.grant_for_work(reply_bytes).await;
     let applied = core.propose_for(call.identity.as_ref(), None, request).await?;
     Ok(frame(core, &applied))
+}
+
+/// Waits for room in the log, and then checks that users and roles may grow. In that order, only few writes that have
+/// passed the check are not applied yet.
+async fn room_to_grow(core: &Core, call: &Call, account: &Rc<Account>, bytes: usize) -> Result<Charge, Status> {
+    let room = account.grant(Pool::Log, bytes.max(SMALL_WRITE_BYTES)).await;
+    if core.quota().is_auth_full() {
+        check_admin_before_work(core, call).await?;
+        space::make_room(core, 1).await;
+    }
+    if core.quota().is_auth_full() { Err(EtcdError::NoSpace.into()) } else { Ok(room) }
 }
 
 /// Refuses a grant after which another member might keep a right that this member removes. Members that disagree about

@@ -1,6 +1,10 @@
 //! The Diagnostics service: what all members tell about themselves.
 
+use std::fmt::Display;
+use std::rc::Rc;
+
 use bytes::Bytes;
+use kvorum_admission::Account;
 use kvorum_api::kvorumpb::{
     ActivityRequest, ActivityResponse, DiagnoseRequest, DiagnoseResponse, ExamineRequest, ExamineResponse,
     MemberActivity, MemberVitals, ReportRequest, ReportResponse, SlowRequest, SlowRequestsRequest,
@@ -13,6 +17,7 @@ use kvorum_member::diagnosis::{diagnostics, render_metrics, reports};
 use kvorum_peer::Dialer;
 
 use super::shared_answers::SharedAnswers;
+use crate::limits::EXAMINED_ITEM_BYTES;
 use crate::transport::{Status, decode, frame_of};
 
 const OLD_USERS: &str = "this member has not caught up with the cluster's users, so it does not show the reports of \
@@ -58,10 +63,13 @@ impl Diagnostics<'_> {
         self.answers.get(question, make).await
     }
 
-    pub async fn examine(&self, message: Bytes) -> Result<Bytes, Status> {
-        diagnosis::check_encoded(&message).map_err(|reason| Status::new(Code::InvalidArgument, reason.to_string()))?;
+    pub async fn examine(&self, account: &Rc<Account>, message: Bytes) -> Result<Bytes, Status> {
+        let invalid = |reason: &dyn Display| Status::new(Code::InvalidArgument, reason.to_string());
+        let items = diagnosis::check_encoded(&message).map_err(|reason| invalid(&reason))?;
+        let _held = account.grant_for_work(items * EXAMINED_ITEM_BYTES).await;
         let request: ExamineRequest = decode(&message)?;
-        diagnosis::check(&request).map_err(|reason| Status::new(Code::InvalidArgument, reason.to_string()))?;
+        diagnosis::check(&request).map_err(|reason| invalid(&reason))?;
+
         let question = (request.accept_recent && !self.may_have_old_users()).then_some((GrpcMethod::Examine, &message));
         self.answers.get(question, async { Ok(frame_of(&self.examination(request).await?)) }).await
     }

@@ -86,8 +86,9 @@ fn first_candidate(name: &[u8]) -> RangeRequest {
 
 /// Streams the leader's values, and those of the next leaders.
 pub async fn observe(parts: &Parts<'_>, replies: &Replies, mut messages: MessageReader, respond: Responder) {
-    let request: LeaderRequest = match messages.request().await {
-        Ok(request) => request,
+    let request = messages.request::<LeaderRequest>().await;
+    let (_copies, request) = match request.and_then(|request| Ok((parts.count_copies(&request.name)?, request))) {
+        Ok(counted) => counted,
         Err(status) => return respond.fail(&status),
     };
     let Some(mut stream) = ServerStream::open(replies, parts.call, respond) else { return };

@@ -87,8 +87,6 @@ enum ReadRequest {
 enum Work {
     Read(ReadRequest),
     Write(WriteRequest),
-    /// A transaction that may be proposed only if it passes [`txn_size::check_copies`].
-    CopyingTxn(WriteRequest, TxnRequest),
     /// A write of this cost exceeds the quota or the memory. If no room can be made, that raises the NOSPACE alarm as
     /// in etcd, unless its caller may not write.
     NoSpace(u64, Bytes),
@@ -107,11 +105,13 @@ struct WriteRequest {
     nested_bytes: usize,
     /// What the write adds to the store at most, for [`Core::quota`].
     cost: u64,
+    /// Whether this is a transaction that may be proposed only if it passes [`txn_size::check_copies`].
+    may_copy_too_much: bool,
 }
 
 impl WriteRequest {
     fn new(tag: u8, kind: RequestKind, message: Bytes) -> Self {
-        Self { tag, kind, message, is_physical: false, nested_bytes: 0, cost: 0 }
+        Self { tag, kind, message, is_physical: false, nested_bytes: 0, cost: 0, may_copy_too_much: false }
     }
 }
 
@@ -154,9 +154,6 @@ impl Kv {
         match work {
             Ok(Work::Read(request)) => self.read(PendingRead { call, request, respond, held: None }),
             Ok(Work::Write(write)) => self.propose(&call, write, respond),
-            Ok(Work::CopyingTxn(write, txn)) => {
-                tokio::task::spawn_local(Rc::clone(self).check_and_propose(call, write, txn, respond));
-            }
             Ok(Work::NoSpace(cost, message)) => {
                 tokio::task::spawn_local(Rc::clone(self).begin_with_room(cost, method, call, message, respond));
             }
@@ -228,30 +225,12 @@ impl Kv {
             respond.count_request(Purpose::Call, message.len() + nested_bytes);
         }
 
-        let write = WriteRequest {
-            nested_bytes,
-            cost,
-            ..WriteRequest::new(TXN_TAG, RequestKind::Txn, canonical_txn(&request, message))
-        };
-        if txn_size::may_copy_too_much(&self.context.core, &request) {
+        let may_copy_too_much = txn_size::may_copy_too_much(&self.context.core, &request);
+        if may_copy_too_much {
             self.context.callers.check_txn(call, &request)?;
-            return Ok(Work::CopyingTxn(write, request));
         }
-        Ok(Work::Write(write))
-    }
-
-    async fn check_and_propose(
-        self: Rc<Self>,
-        call: Call,
-        write: WriteRequest,
-        txn: TxnRequest,
-        mut respond: Responder,
-    ) {
-        let checked = respond.unless_canceled(txn_size::check_copies(&self.context.core, txn)).await;
-        match checked.unwrap_or_else(|| Err(Status::canceled())) {
-            Ok(()) => self.propose(&call, write, respond),
-            Err(status) => self.context.replies.fail(call.method, respond, status),
-        }
+        let write = WriteRequest::new(TXN_TAG, RequestKind::Txn, canonical_txn(&request, message));
+        Ok(Work::Write(WriteRequest { nested_bytes, cost, may_copy_too_much, ..write }))
     }
 
     /// Answers a read immediately, unless the leader must be confirmed first.
@@ -297,7 +276,7 @@ impl Kv {
     fn propose(self: &Rc<Self>, call: &Call, write: WriteRequest, mut respond: Responder) {
         let core = &self.context.core;
         let method = call.method;
-        let WriteRequest { tag, kind, message, is_physical, nested_bytes, cost } = write;
+        let WriteRequest { tag, kind, message, is_physical, nested_bytes, cost, may_copy_too_much } = write;
         let id = core.ids.next_id();
         let data = wrap(call.ticket, tag, &message, id, call.identity.as_ref());
         if let Some(error) = core.write_refusal() {
@@ -316,16 +295,19 @@ impl Kv {
         let ticketed_entry = call.ticket.map(|_| data.clone());
         let write = PendingWrite { respond, deadline, method, is_physical, ticketed_entry, in_log: None };
 
-        if let Grant::Ready(Some(grant)) = grant {
-            return self.proposals.gather(id, data, deadline, requester, write.with_grant(grant, now));
-        }
+        let grant = match grant {
+            Grant::Ready(Some(grant)) if !may_copy_too_much => {
+                return self.proposals.gather(id, data, deadline, requester, write.with_grant(grant, now));
+            }
+            grant => grant,
+        };
         let this = Rc::clone(self);
         let propose = move |write: PendingWrite| this.proposals.gather(id, data, write.deadline, requester, write);
-        self.in_turn(grant, cost, write, call.deadline, propose);
+        self.in_turn(grant, cost, may_copy_too_much.then_some(message), write, call.deadline, propose);
     }
 
     /// Calls `propose` when the log has room for the write, and the store still has room for its `cost`. The writes
-    /// before it may have filled the store meanwhile.
+    /// before it may have filled the store meanwhile, or enlarged the values that a `copying_txn` copies.
     ///
     /// The member's timeout is for a cluster that does not work, not for a long queue. So while a write waits, its
     /// timeout counts from the last write that was applied. The caller's own deadline always holds.
@@ -333,6 +315,7 @@ impl Kv {
         self: &Rc<Self>,
         grant: Grant,
         cost: u64,
+        copying_txn: Option<Bytes>,
         mut write: PendingWrite,
         call_deadline: Option<Instant>,
         propose: impl FnOnce(PendingWrite) + 'static,
@@ -345,7 +328,10 @@ impl Kv {
                 if !core.quota().has_room(cost) {
                     Box::pin(wait_for_room(core, cost)).await?;
                 }
-                Ok::<_, EtcdError>(grant)
+                if let Some(txn) = copying_txn {
+                    Box::pin(txn_size::check_copies(core, txn)).await?;
+                }
+                Ok::<_, Status>(grant)
             });
             loop {
                 let turn = tokio::time::timeout_at(write.deadline.into(), &mut room);

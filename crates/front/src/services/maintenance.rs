@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use kvorum_api::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_api::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum_api::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo,
@@ -18,7 +19,9 @@ use kvorum_member::space::Defragmentation;
 use kvorum_member::storage::HashLimiter;
 use kvorum_store::{HASH_STEP_RECORDS, Reply};
 use kvorum_telemetry::progress::{Task, TaskKind};
+use tokio::sync::Mutex;
 
+use crate::limits::ALARMS_MAX;
 use crate::thread::read_status;
 use crate::transport::{Call, Status, decode, frame_of};
 
@@ -154,8 +157,13 @@ pub async fn downgrade(core: &Core, message: Bytes) -> Result<Bytes, Status> {
 }
 
 /// Lists, activates or deactivates alarms. Every action goes through the log, even listing, as in etcd.
-pub async fn alarm(core: &Core, message: Bytes) -> Result<Bytes, Status> {
+pub async fn alarm(core: &Core, activation_turn: &Mutex<()>, message: Bytes) -> Result<Bytes, Status> {
     let alarm: AlarmRequest = decode(&message)?;
+    let turn = if alarm.action == i32::from(AlarmAction::Activate) { Some(activation_turn.lock().await) } else { None };
+    if turn.is_some() && core.reader.alarms().len() >= ALARMS_MAX {
+        return Err(Status::new(Code::ResourceExhausted, format!("{ALARMS_MAX} alarms are active; disarm some first")));
+    }
+
     let request = InternalRaftRequest { alarm: Some(alarm), ..InternalRaftRequest::default() };
     let applied = core.propose(request).await?;
     let Reply::Alarm(alarms) = applied.reply else {

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{iter, pending};
-use kvorum_admission::{Account, Pool, Purpose};
+use kvorum_admission::{Account, Charge, Pool, Purpose};
 use kvorum_api::etcdserverpb::watch_request::RequestUnion;
 use kvorum_api::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, RangeRequest, RangeResponse,
@@ -23,6 +23,7 @@ use kvorum_watch::{OutboxReceiver, StreamEnd, serve_stream};
 use prost::Message;
 
 use super::watch::{StreamMemory, Watch};
+use crate::limits::NAME_COPIES;
 use crate::thread::left_behind;
 use crate::transport::{Call, ReplyPart, Responder, Status};
 
@@ -43,6 +44,12 @@ impl<'a> Parts<'a> {
     /// For the call that `respond` answers.
     pub fn new(begin: &'a BeginPart<'a>, watch: &'a Watch, call: &'a Call, respond: &Responder) -> Self {
         Self { core: &watch.context.core, call, begin, watch, account: Rc::clone(respond.account()) }
+    }
+
+    /// Counts the copies that the call and its parts will make of a name. Fails if the connection then holds too much.
+    pub fn count_copies(&self, name: &[u8]) -> Result<Charge, Status> {
+        let copies = self.account.charge(Purpose::Call, NAME_COPIES * name.len());
+        if self.account.is_full() { Err(EtcdError::RequestTooManyRequests.into()) } else { Ok(copies) }
     }
 
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Status> {

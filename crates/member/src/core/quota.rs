@@ -74,6 +74,7 @@ impl Quota<'_> {
     /// Whether users and roles must not grow. They count towards the index, but a few always fit, so that an operator
     /// can give somebody the right to clean up.
     pub fn is_auth_full(&self) -> bool {
-        self.is_index_full() && self.reader.auth().memory_bytes() >= self.budget.plan().floor()
+        let bytes = self.reader.auth().memory_bytes();
+        bytes >= self.budget.plan().floor() && (self.is_index_full() || bytes >= self.budget.auth_bytes_max())
     }
 }

@@ -251,16 +251,16 @@ proptest! {
     fn operations_count_the_same_before_and_after_decoding(txn in any_encoded_txn(), ops_max in 0..8_usize) {
         let decoded = decode_txn(&Bytes::from(txn.clone())).expect("a valid transaction");
         prop_assert_eq!(has_too_many_ops(&txn, ops_max), crate::check_txn(&decoded, ops_max).is_err());
-        prop_assert!(decoded_operations_max(&txn) >= allocated_operations(&decoded));
+        prop_assert!(decoded_operations_max(&txn) >= operations(&decoded));
     }
 }
 
-fn allocated_operations(txn: &TxnRequest) -> usize {
+fn operations(txn: &TxnRequest) -> usize {
     let nested = txn.success.iter().chain(&txn.failure).map(|op| match &op.request {
-        Some(Request::RequestTxn(nested)) => allocated_operations(nested),
+        Some(Request::RequestTxn(nested)) => operations(nested),
         _ => 0,
     });
-    txn.compare.capacity() + txn.success.capacity() + txn.failure.capacity() + nested.sum::<usize>()
+    txn.compare.len() + txn.success.len() + txn.failure.len() + nested.sum::<usize>()
 }
 
 #[test]
@@ -271,5 +271,5 @@ fn operations_are_counted_without_their_keys_and_values() {
         ..Default::default()
     };
     let nested = txn(Request::RequestTxn(txn(put, 10)), 2);
-    assert_eq!(decoded_operations_max(&nested.encode_to_vec()), LIST_CAPACITY_MIN + 2 * 10);
+    assert_eq!(decoded_operations_max(&nested.encode_to_vec()), 2 + 2 * 10);
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::request_op::Request;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -360,14 +361,14 @@ fn peer_urls_have_at_most_64_kib() {
     run(async {
         let (_member, client, _) = member_with_data().await;
         // An empty URL takes two bytes.
-        for (count, error) in [(32 * 1024, "given member URLs are invalid"), (32 * 1024 + 1, "request is too large")] {
+        let at_limit = [EtcdError::MemberBadURLs, EtcdError::MemberNotFound];
+        for (count, errors) in [(32 * 1024, at_limit), (32 * 1024 + 1, [EtcdError::RequestTooLarge; 2])] {
             let peer_urls = vec![String::new(); count];
             let add = pb::MemberAddRequest { peer_urls: peer_urls.clone(), is_learner: false };
-            let added = client.cluster().member_add(add).await.map(drop);
-            let updated = client.cluster().member_update(pb::MemberUpdateRequest { id: 0, peer_urls }).await.map(drop);
-            for result in [added, updated] {
-                assert_eq!(result.expect_err("a refusal").message(), format!("etcdserver: {error}"));
-            }
+            let added = client.cluster().member_add(add).await.expect_err("a refusal");
+            let update = pb::MemberUpdateRequest { id: 0, peer_urls };
+            let updated = client.cluster().member_update(update).await.expect_err("a refusal");
+            assert_eq!([added.message(), updated.message()], errors.map(EtcdError::text));
         }
     });
 }

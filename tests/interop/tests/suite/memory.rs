@@ -3,6 +3,7 @@
 //! The members here see a control group that is only a folder, and the tests watch their anonymous memory. So the tests
 //! need no right to make real groups, and a failure tells how much a member took.
 
+mod copies;
 mod fan_out;
 mod full_stores;
 mod json_watchers;

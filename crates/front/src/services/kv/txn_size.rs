@@ -3,12 +3,13 @@
 //! A transaction must be refused before it enters the log. Afterwards every member has to apply it, also after a
 //! restart.
 
+use bytes::Bytes;
 use kvorum_admission::parameters::LARGE_MESSAGE_BYTES_MIN;
 use kvorum_api::EtcdError;
 use kvorum_api::etcdserverpb::TxnRequest;
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_member::core::Core;
-use kvorum_store::{decoded_operations_max, has_too_many_ops, sum_over_puts};
+use kvorum_store::{decode_txn, decoded_operations_max, has_too_many_ops, sum_over_puts};
 
 use crate::limits::COUNTED_REQUEST_BYTES_MIN;
 use crate::thread::on_reader_pool;
@@ -64,14 +65,17 @@ pub fn may_copy_too_much(core: &Core, txn: &TxnRequest) -> bool {
 
 /// Fails with "request is too large" if the puts with `ignore_value` would copy too many bytes of stored values.
 /// That cannot be done in slices.
-pub async fn check_copies(core: &Core, txn: TxnRequest) -> Result<(), Status> {
+pub async fn check_copies(core: &Core, txn: Bytes) -> Result<(), Status> {
     // Apply all committed writes first, or this member could measure outdated values.
     core.linearize().await?;
 
     // An unreadable value counts as empty, because a fault of this member's disk is no reason to refuse a write.
     let reader = core.reader.clone();
     let size = move |key: &[u8]| reader.current_size(key).unwrap_or(0) as u64;
-    let sum = move || sum_over_puts(&txn, &|put| if put.ignore_value { size(&put.key) } else { 0 });
+    let sum = move || {
+        let txn = decode_txn(&txn).expect("the transaction was decoded before");
+        sum_over_puts(&txn, &|put| if put.ignore_value { size(&put.key) } else { 0 })
+    };
     if on_reader_pool(sum).await? > core.budget.applying_bytes_max() {
         Err(EtcdError::RequestTooLarge.into())
     } else {

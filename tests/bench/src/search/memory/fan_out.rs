@@ -24,6 +24,10 @@ const LEADER_VALUE_BYTES: usize = 1_000_000;
 const PERMISSIONS: usize = 1_000;
 const ROLE_READS: usize = 10_000;
 
+/// Two copies of this role for each of these grants are more than a small member's memory.
+const HEAVY_ROLE_BYTES: usize = 1_000_000;
+const HEAVY_GRANTS: usize = 150;
+
 /// The number of concurrent `UserAdd` or `Authenticate` calls.
 const USERS_AT_ONCE: usize = 64;
 
@@ -179,6 +183,18 @@ pub async fn campaign_behind_large_value(url: &str, connections: usize) -> Resul
     count_closed(elected).and(resigned.map(drop))
 }
 
+/// Observers of an election whose name is as long as a large value. They may be refused, or their connections closed.
+pub async fn observe_long_names(url: &str, connections: usize) -> Result<(), Status> {
+    let request = election::LeaderRequest { name: vec![b'n'; LEADER_VALUE_BYTES].into() };
+    let channels = connect(url, connections, false).into_iter().cycle().take(DELIVERED_BYTES / LEADER_VALUE_BYTES);
+    let mut observers =
+        join_all(channels.map(async |one| ElectionClient::new(one).observe(request.clone()).await)).await;
+    tokio::time::sleep(STALL_TIME).await;
+
+    observers.retain(|result| !result.as_ref().is_err_and(is_refusal));
+    count_closed(observers).map(drop)
+}
+
 /// Enables authentication. Each user logs in, and reads a key with the permissions of one large role. Before that,
 /// thousands of calls read the role at once. Not even their waiting calls fit, so those may be refused.
 pub async fn serve_users_of_one_role(url: &str, users: usize) -> Result<(), Status> {
@@ -189,15 +205,18 @@ pub async fn serve_users_of_one_role(url: &str, users: usize) -> Result<(), Stat
         client.auth().user_grant_role(pb::AuthUserGrantRoleRequest { user: name, role: role.into() }).await.map(drop)
     };
     let names = || stream::iter((0..users).map(|number| Ok(format!("user{number}"))));
+    let grant = async |role: &str, key: String| {
+        let perm = Some(authpb::Permission { key: key.into(), ..Default::default() });
+        client.auth().role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: role.into(), perm }).await
+    };
 
-    for role in ["root", "staff"] {
+    for role in ["root", "staff", "heavy"] {
         client.auth().role_add(pb::AuthRoleAddRequest { name: role.into() }).await?;
     }
-    try_join_all((0..PERMISSIONS).map(async |number| {
-        let perm = Some(authpb::Permission { key: format!("services/{number}").into(), ..Default::default() });
-        client.auth().role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: "staff".into(), perm }).await
-    }))
-    .await?;
+    // Each of the small grants writes its whole role again.
+    grant("heavy", "k".repeat(HEAVY_ROLE_BYTES)).await?;
+    try_join_all((0..HEAVY_GRANTS).map(|number| grant("heavy", number.to_string()))).await?;
+    try_join_all((0..PERMISSIONS).map(|number| grant("staff", format!("services/{number}")))).await?;
     let read_role = async |_| client.auth().role_get(pb::AuthRoleGetRequest { role: "staff".into() }).await.map(drop);
     let reads = join_all((0..ROLE_READS).map(read_role)).await;
     reads.into_iter().filter(|read| !read.as_ref().is_err_and(is_refusal)).collect::<Result<(), _>>()?;

@@ -13,7 +13,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::calls::{STALL_TIME, connect, count_closed, creation, is_refusal, pick, unless_full, watch_many_times};
-use super::fan_out::{FanOut, campaign_behind_large_value};
+use super::fan_out::{FanOut, campaign_behind_large_value, observe_long_names};
 use super::web_sockets::watch_by_web_sockets;
 
 /// How long a client of the fleet waits for its reply. After its connection was closed, it may not get another one.
@@ -106,6 +106,9 @@ pub enum Load {
     Candidates {
         connections: usize,
     },
+    LongNames {
+        connections: usize,
+    },
     DeleteAll {
         watchers: usize,
     },
@@ -129,6 +132,7 @@ impl Load {
             3 => Self::Lists { connections: connections.min(100), is_stalled },
             4 if is_stalled => Self::NestedTxns { connections, groups: pick(random, &[2, 14, 64]) },
             4 => Self::LeakedWatches { connections },
+            5 if is_stalled && connections == 10 => Self::LongNames { connections },
             5 if is_stalled => Self::Candidates { connections },
             5 => Self::Grants { connections },
             6 if is_stalled => Self::Flood { bytes: pick(random, &[10_000, 100_000]) },
@@ -190,6 +194,7 @@ impl Load {
             Self::NestedTxns { connections, groups } => send_nested_txns(url, connections, groups).await,
             Self::FanOut(fan_out) => fan_out.run(url).await,
             Self::Candidates { connections } => campaign_behind_large_value(url, connections).await,
+            Self::LongNames { connections } => observe_long_names(url, connections).await,
             Self::DeleteAll { watchers } => {
                 let all = pb::DeleteRangeRequest { key: all_keys.key, range_end: all_keys.range_end, prev_kv: false };
                 let deleted = client.kv().delete_range(all).await?.into_inner();

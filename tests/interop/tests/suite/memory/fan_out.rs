@@ -180,13 +180,16 @@ async fn roles_are_rejected_before_they_fill_the_memory_and_can_be_deleted_then(
 async fn roles_get_the_memory_of_keys_that_were_deleted_and_compacted() {
     let Some((member, peak)) = start() else { return };
     let client = member.client();
-    for batch in 0..120 {
+    // The index may have 60 MiB, and the roles below take 13 MiB.
+    let mut batch = 0;
+    while http::metric(member.url(), "kvorum_memory_index_bytes") < Some(f64::from(55 << 20)) {
         client.kv().txn(long_keys(batch)).await.expect("there is room");
+        batch += 1;
     }
     client.compact(delete_all(&client).await, true).await.expect("a compaction");
     client.put("next", "1").await;
 
-    for number in 0..70 {
+    for number in 0..23 {
         add_role(&client, number.to_string(), MEGABYTE / 10).await.expect("the deleted keys give way");
     }
     peak.check();

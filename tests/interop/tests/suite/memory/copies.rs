@@ -1,0 +1,97 @@
+//! Requests that take far more memory than their size.
+
+use kvorum_api::{authpb, kvorumpb, v3electionpb};
+
+use super::*;
+
+/// Each grant writes the whole role again, also when the log is replayed.
+#[tokio::test]
+async fn a_burst_of_small_grants_to_a_large_role_fits_also_after_a_crash() {
+    let Some((mut member, peak)) = start() else { return };
+    let client = member.client();
+    let grant = async |key: Vec<u8>| {
+        let perm = Some(authpb::Permission { key: key.into(), ..Default::default() });
+        let grant = pb::AuthRoleGrantPermissionRequest { name: "large".into(), perm };
+        client.auth().role_grant_permission(grant).await.expect("there is room");
+    };
+    client.auth().role_add(pb::AuthRoleAddRequest { name: "large".into() }).await.expect("there is room");
+    grant(vec![0; MEGABYTE]).await;
+
+    join_all((1..=200).map(|key| grant(vec![key]))).await;
+    peak.check();
+
+    member.kill();
+    member.restart().expect("the member restarts");
+    let role = member.client().auth().role_get(pb::AuthRoleGetRequest { role: "large".into() }).await;
+    assert_eq!(role.expect("it exists").into_inner().perm.len(), 201);
+    assert!(usage::memory(member.process_id()).expect("it runs").peak_bytes >> 20 < LIMIT_MIB);
+}
+
+#[tokio::test]
+async fn long_hashes_of_passwords_are_rejected_before_they_take_a_quarter_of_the_index() {
+    let Some((member, _peak)) = start() else { return };
+    let mut auth = member.client().auth();
+    let mut change_password = async |number: usize, hashed_password: String| {
+        let name = number.to_string();
+        let add = pb::AuthUserAddRequest { name: name.clone(), password: "first".into(), ..Default::default() };
+        auth.user_add(add).await.ok();
+        let change = pb::AuthUserChangePasswordRequest { name, hashed_password, ..Default::default() };
+        auth.user_change_password(change).await.map(drop).map_err(|status| status.message().to_owned())
+    };
+
+    // In base64, that is a mebibyte. The index may have 60 MiB.
+    let long = "AAAA".repeat((1 << 20) / 3);
+    for number in 0..15 {
+        assert_eq!(change_password(number, long.clone()).await, Ok(()), "user {number}");
+    }
+    assert_eq!(change_password(0, long).await, Err(EtcdError::NoSpace.text().to_owned()));
+    assert_eq!(change_password(0, "AAAA".repeat(20)).await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_burst_of_alarms_raises_no_more_than_the_limit() {
+    let Some((member, _peak)) = start() else { return };
+    let client = member.client();
+    let alarm = async |action: pb::alarm_request::AlarmAction, member_id| {
+        let request = pb::AlarmRequest { action: action.into(), member_id, alarm: pb::AlarmType::Nospace.into() };
+        client.maintenance().alarm(request).await.map(|response| response.into_inner().alarms.len())
+    };
+
+    let raised = join_all((1..=300).map(|member_id| alarm(pb::alarm_request::AlarmAction::Activate, member_id))).await;
+    let refusals = raised.into_iter().filter_map(Result::err).map(|status| status.code());
+    assert_eq!(Vec::from_iter(refusals), [Code::ResourceExhausted; 300 - 128]);
+    assert_eq!(alarm(pb::alarm_request::AlarmAction::Get, 0).await.expect("a list"), 128);
+}
+
+#[tokio::test]
+async fn elections_with_long_names_are_rejected_before_they_fill_the_memory() {
+    let Some((member, peak)) = start() else { return };
+    let name = bytes::Bytes::from(vec![b'n'; MEGABYTE / 4]);
+    let elections = || v3electionpb::election_client::ElectionClient::new(connect(&member));
+    let clients = [(); 5].map(|()| elections());
+
+    let observe = async |mut client: v3electionpb::election_client::ElectionClient<Channel>| {
+        client.observe(v3electionpb::LeaderRequest { name: name.clone() }).await
+    };
+    let observers = join_all(clients.iter().cycle().take(300).cloned().map(observe)).await;
+    assert!(observers.iter().any(Result::is_ok));
+    for refusal in observers.iter().filter_map(|observer| observer.as_ref().err()) {
+        assert_eq!(refusal.message(), EtcdError::RequestTooManyRequests.text());
+    }
+
+    assert_serves_a_watch(&member).await;
+    peak.check();
+}
+
+#[tokio::test]
+async fn a_burst_of_reports_with_long_lists_is_examined_in_turns() {
+    let Some((member, peak)) = start() else { return };
+    let report = kvorumpb::MemberReport { slow_requests: vec![Default::default(); 20_000], ..Default::default() };
+    let request = kvorumpb::ExamineRequest { reports: vec![report], ..Default::default() };
+    let client = kvorumpb::diagnostics_client::DiagnosticsClient::new(connect(&member));
+
+    for examined in join_all((0..100).map(async |_| client.clone().examine(request.clone()).await)).await {
+        examined.expect("no call is rejected");
+    }
+    peak.check();
+}
