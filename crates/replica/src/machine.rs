@@ -109,7 +109,7 @@ pub struct Progress {
     pub raft_waits: bool,
     /// Committed entries are left, because they exceeded the budget of this call, or wait for a commit.
     pub is_left: bool,
-    /// The next entry may copy stored values (`ignore_value`), and too many changes wait for the database. The entry
+    /// The next entry may copy stored data, as `ignore_value` does, and too many copies wait for the database. The entry
     /// waits until a backend commit has taken them ([`Machine::take_commit`]), even with [`ApplyBudget::All`].
     pub waits_for_commit: bool,
 }
@@ -152,6 +152,8 @@ pub struct Machine<W> {
     /// The index of the last database received from the leader. Queued entries up to this index are skipped, because
     /// that database contains them.
     installed_index: LogIndex,
+    /// The part of the database's backlog that comes from entries which copy stored data.
+    copied_bytes: usize,
     /// The kind of the last applied request, and whether it succeeded.
     last_request: Option<(RequestKind, bool)>,
     /// Why the last applied entry was refused.
@@ -173,6 +175,7 @@ impl<W> Machine<W> {
             request: Box::default(),
             leading_term: None,
             installed_index: LogIndex::default(),
+            copied_bytes: 0,
             last_request: None,
             last_refusal: None,
             decisions: Vec::new(),
@@ -214,8 +217,9 @@ impl<W> Machine<W> {
         let (mut is_left, mut waits_for_commit) = (false, false);
         while let Some((entry, command)) = self.next_entry(shared)? {
             // Raft limits the backlog by the size of the entries that it accepts, which misses what they copy.
-            waits_for_commit = self.writer.pending_bytes() > self.config.database_backlog_bytes_max
-                && command.may_copy_values(&self.request);
+            let (backlog_bytes, may_copy) = (self.writer.pending_bytes(), command.may_copy(&self.request));
+            self.copied_bytes = self.copied_bytes.min(backlog_bytes);
+            waits_for_commit = may_copy && self.copied_bytes > self.config.database_backlog_bytes_max;
             let is_too_slow = budget.is_inline() && command.is_expensive(&self.request);
             if entries == entries_max || is_too_slow || waits_for_commit {
                 self.postponed = Some((entry, command));
@@ -224,6 +228,9 @@ impl<W> Machine<W> {
             }
             entries += 1;
             self.apply_entry(&clock, shared, &entry, command, output)?;
+            if may_copy {
+                self.copied_bytes += self.writer.pending_bytes() - backlog_bytes;
+            }
             applied(self, &entry, output);
         }
 
@@ -488,13 +495,15 @@ impl Command {
         }
     }
 
-    /// Whether the entry may write stored values again, as a put with `ignore_value` or a change of a role does.
-    fn may_copy_values(self, request: &InternalRaftRequest) -> bool {
+    /// Whether the entry may write stored data again: a value that it keeps, the rest of a user or role, or keys that it
+    /// deletes without naming them.
+    fn may_copy(self, request: &InternalRaftRequest) -> bool {
         match self {
             Self::Request => {
                 request.put.as_ref().is_some_and(|put| put.ignore_value)
                     || request.txn.as_ref().is_some_and(txn_may_copy_values)
                     || RequestKind::of(request).is_some_and(rewrites_user_or_role)
+                    || is_expensive(request)
             }
             Self::DeepRequest => true,
             Self::Other => false,

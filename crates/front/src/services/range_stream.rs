@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kvorum_admission::{Account, Purpose};
+use kvorum_admission::{Account, Charge, Purpose};
 use kvorum_api::etcdserverpb::RangeRequest;
 use kvorum_api::{Code, EtcdError};
 use kvorum_store::{Access, Progress, RangeCursor, ReadError, Reply, check_range};
@@ -19,11 +19,12 @@ use crate::transport::{Call, MessageReader, Responder, Status, begin_frame, fini
 const RANGE_RESPONSE_TAG: u8 = 1 << 3 | 2;
 
 pub async fn serve(context: &CallContext, call: &Call, mut messages: MessageReader, respond: Responder) {
-    let cursor = match begin(context, call, &mut messages).await {
+    let account = Rc::clone(respond.account());
+    let mut keys = account.charge(Purpose::Call, 0);
+    let cursor = match begin(context, call, &mut messages, &mut keys).await {
         Ok(cursor) => cursor,
         Err(status) => return respond.fail(&status),
     };
-    let account = Rc::clone(respond.account());
     if account.is_full() {
         return respond.fail(&EtcdError::RequestTooManyRequests.into());
     }
@@ -32,8 +33,15 @@ pub async fn serve(context: &CallContext, call: &Call, mut messages: MessageRead
     stream.end(sent);
 }
 
-async fn begin(context: &CallContext, call: &Call, messages: &mut MessageReader) -> Result<RangeCursor, Status> {
+/// `keys` is set to the size of the range's bounds, which stay in memory until the stream ends.
+async fn begin(
+    context: &CallContext,
+    call: &Call,
+    messages: &mut MessageReader,
+    keys: &mut Charge,
+) -> Result<RangeCursor, Status> {
     let request = &messages.request::<RangeRequest>().await?;
+    keys.set(request.key.len() + request.range_end.len());
     check_range(request)?;
     if !is_in_key_order(request) {
         return Err(Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders"));

@@ -28,7 +28,7 @@ pub struct BackendProgress {
     /// The estimated memory of the changes that were applied since the last commit began.
     backlog_bytes: AtomicUsize,
     backlog_bytes_max: usize,
-    /// Whether the next log entry waits for a backend commit, because it has `ignore_value` and the backlog is full.
+    /// Whether the next log entry waits for a backend commit, because the backlog is full of copies of stored data.
     is_awaited_by_entry: AtomicBool,
     is_committing: AtomicBool,
     commit_began: Mutex<Option<Instant>>,

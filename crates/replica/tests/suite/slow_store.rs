@@ -3,7 +3,9 @@
 use crate::support::{Member, config};
 use bytes::Bytes;
 use kvorum_api::etcdserverpb::request_op::Request;
-use kvorum_api::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest};
+use kvorum_api::etcdserverpb::{
+    DeleteRangeRequest, InternalRaftRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
+};
 use kvorum_api::{LogIndex, MemberId, Term, raftpb};
 use kvorum_base::clock::MemberTime;
 use kvorum_node::bootstrap::BootstrapMember;
@@ -169,9 +171,9 @@ fn proposals_that_wait_for_a_leader_or_for_the_disk_are_limited() {
     }
 }
 
-/// The entry of such a put is small, so no limit on proposals bounds what it writes.
-#[test]
-fn a_put_that_copies_a_stored_value_waits_while_the_database_is_behind() {
+/// Proposes `requests`, and returns how many of them are applied before each commit that the machine waits for. The
+/// database's backlog may have 25,000 bytes.
+fn applied_between_commits(requests: &[InternalRaftRequest]) -> Vec<usize> {
     let initial_member =
         BootstrapMember { id: MemberId(1), name: "one".to_owned(), peer_urls: vec!["http://one:2380".to_owned()] };
     let config = ReplicaConfig { database_backlog_bytes_max: 25_000, ..config() };
@@ -180,6 +182,26 @@ fn a_put_that_copies_a_stored_value_waits_while_the_database_is_behind() {
     apply(&mut member);
     member.step(|raft, _| raft.campaign_if_alone());
 
+    let deadline = MemberTime::from_millis(7_000);
+    let proposals =
+        requests.iter().map(|request| Proposal { id: 0, data: request.encode_to_vec().into(), deadline, waiter: 0 });
+    member.step(|raft, output| raft.propose(proposals, output));
+
+    let mut rounds = Vec::new();
+    loop {
+        let mut output = MachineOutput::default();
+        let progress = member.machine.apply(MemberTime::START, &member.shared, ApplyBudget::All, &mut output);
+        rounds.push(output.events.len());
+        if !progress.expect("valid entries").is_left {
+            return rounds;
+        }
+        drop(member.machine.take_commit());
+    }
+}
+
+/// The entry of such a put is small, so no limit on proposals bounds what it writes.
+#[test]
+fn a_put_that_copies_a_stored_value_waits_while_the_database_is_behind() {
     let write = PutRequest { key: "k".into(), value: vec![b'v'; 10_000].into(), ..PutRequest::default() };
     let copy = PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() };
     let put = |put: &PutRequest| InternalRaftRequest { put: Some(put.clone()), ..InternalRaftRequest::default() };
@@ -187,15 +209,20 @@ fn a_put_that_copies_a_stored_value_waits_while_the_database_is_behind() {
     let nested = only(Request::RequestTxn(only(Request::RequestPut(copy.clone()))));
     let txn = InternalRaftRequest { txn: Some(nested), ..InternalRaftRequest::default() };
     let requests = [put(&write), put(&copy), txn.clone(), put(&write), put(&copy), put(&copy), put(&copy), txn];
-    let deadline = MemberTime::from_millis(7_000);
-    let proposals =
-        requests.iter().map(|request| Proposal { id: 0, data: request.encode_to_vec().into(), deadline, waiter: 0 });
-    member.step(|raft, output| raft.propose(proposals, output));
+    assert_eq!(applied_between_commits(&requests), [5, 3]);
+}
 
-    for expected in [4, 3, 1] {
-        let mut output = MachineOutput::default();
-        let progress = member.machine.apply(MemberTime::START, &member.shared, ApplyBudget::All, &mut output);
-        assert_eq!((output.events.len(), progress.expect("valid entries").is_left), (expected, expected > 1));
-        drop(member.machine.take_commit());
-    }
+/// The tombstone of a key has the whole key, while the entry has only its prefix.
+#[test]
+fn a_deletion_of_long_keys_waits_while_the_database_is_behind() {
+    let put = |prefix: u8| PutRequest { key: vec![prefix; 10_000].into(), ..PutRequest::default() };
+    let delete = |prefix: u8| DeleteRangeRequest {
+        key: vec![prefix].into(),
+        range_end: vec![prefix + 1].into(),
+        prev_kv: false,
+    };
+    let puts = (1..=7).map(|prefix| InternalRaftRequest { put: Some(put(prefix)), ..Default::default() });
+    let deletions =
+        (1..=7).map(|prefix| InternalRaftRequest { delete_range: Some(delete(prefix)), ..Default::default() });
+    assert_eq!(applied_between_commits(&Vec::from_iter(puts.chain(deletions))), [7 + 3, 3, 1]);
 }
