@@ -4,14 +4,16 @@
 //! `dispatch_if_permitted` checks that caller's permission, and `dispatch` starts the handler. Before all of them, the
 //! member may [send the call on](sending_on).
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::ready;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use http::HeaderMap;
+use kvorum_admission::parameters::WAITING_CALL_BYTES;
 use kvorum_admission::{Account, Purpose};
 use kvorum_api::fields::bytes_field;
 use kvorum_api::{Code, EtcdError, GrpcMethod};
@@ -239,9 +241,8 @@ impl Dispatcher {
                 Err(status) if call.ticket.is_some() && status == EtcdError::NotCapable.into() => {
                     exactly_once::refuse_ticket(&this.context.core, respond);
                 }
-                // A list of leases or of a lease's keys can have any length. Many such calls may have been accepted
-                // at once, so check the connection's limit of unread replies again.
-                Ok(frame) if matches!(call.method, M::LeaseTimeToLive | M::LeaseLeases) => {
+                // Many reads with long replies may have been accepted at once, so check the connection's limit again.
+                Ok(frame) if frame.len() > WAITING_CALL_BYTES && !waits.has_proposed => {
                     this.context.replies.finish_pieces(call.method, respond, vec![frame]);
                 }
                 result => this.context.replies.finish(call.method, respond, result),
@@ -418,9 +419,15 @@ impl Dispatcher {
 }
 
 /// Starts the task of a call that may wait in a queue without a limit, and counts its memory for the connection.
+///
+/// Thousands of these tasks can be ready at once, and each may allocate much. So none runs while the thread must first
+/// measure the process, or evict connections.
 fn spawn_counted(account: &Rc<Account>, task: impl Future<Output = ()> + 'static) {
-    let held = account.charge(Purpose::Call, size_of_val(&task));
-    tokio::task::spawn_local(task.map(|()| drop(held)));
+    let (held, mut task) = (account.charge(Purpose::Call, size_of_val(&task)), Box::pin(task));
+    tokio::task::spawn_local(poll_fn(move |context| {
+        ready!(held.account().poll_may_run(context));
+        task.as_mut().poll(context)
+    }));
 }
 
 /// The status of a method that arrives as a unary call although it is routed as a stream, or the reverse.

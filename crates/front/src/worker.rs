@@ -153,6 +153,7 @@ async fn evict_when_overrun(kv: Rc<Kv>, hub: Rc<WatchHub>, accounts: Rc<Accounts
         // The connections end in the next round of the thread's tasks, and their calls in the round after it. Calls
         // without a task do not notice that by themselves.
         tokio::task::yield_now().await;
+        accounts.wake_paused();
         tokio::task::yield_now().await;
         kv.end_unwanted_calls();
         allocator::return_freed_memory();

@@ -93,7 +93,7 @@ impl Accounts {
         let budget = &self.ledger.budget;
         let eviction = Eviction { overruns: budget.guard.overruns() };
         let mut holders = self.clients();
-        holders.retain(|holder| !holder.progress.has_ended.get() && Rule::HoldersAreEvicted.is_on());
+        holders.retain(|holder| !holder.has_ended() && Rule::HoldersAreEvicted.is_on());
         holders.sort_by_key(|holder| holder.caller.connection);
 
         // Connections were accepted while they were idle, but their buffers grow with the first large request.
@@ -166,6 +166,11 @@ impl Account {
     /// Records that the connection has ended. Its calls may live on, but an eviction cannot free their memory.
     pub fn record_end(&self) {
         self.progress.has_ended.set(true);
+    }
+
+    #[inline]
+    pub(super) fn has_ended(&self) -> bool {
+        self.progress.has_ended.get()
     }
 
     #[inline]

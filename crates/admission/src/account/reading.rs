@@ -67,7 +67,8 @@ impl Accounts {
         self.wake_paused();
     }
 
-    fn wake_paused(&self) {
+    /// Lets the paused connections and calls check whether they may go on.
+    pub fn wake_paused(&self) {
         self.reading.paused.take().into_iter().for_each(Waker::wake);
     }
 
@@ -112,6 +113,13 @@ impl Account {
     /// See [`Accounts::until_may_take`].
     pub fn until_may_take(&self) -> impl Future<Output = ()> {
         self.all.until_may_take()
+    }
+
+    /// Like [`Self::until_may_take`], for any step of a call. The calls of an ended connection always run, to free their
+    /// memory. Until an evicted connection has ended, it would still keep their replies.
+    #[inline]
+    pub fn poll_may_run(&self, context: &Context<'_>) -> Poll<()> {
+        if self.has_ended() { Poll::Ready(()) } else { self.all.poll_may_take(context) }
     }
 
     /// Whether the connection may read from its socket.

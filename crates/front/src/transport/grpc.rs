@@ -367,7 +367,8 @@ impl StreamResponder {
     }
 
     /// As [`Self::send`], for bytes in which so many messages end. As with etcd, each message begins a DATA frame:
-    /// eetcd, the client for Erlang, decodes only one message for each frame.
+    /// eetcd, the client for Erlang, decodes only one message for each frame. Those frames take about half of the
+    /// instructions of a fan-out.
     pub async fn send_messages(&mut self, frames: Bytes, messages: usize) -> bool {
         if let Some(meter) = &self.meter {
             meter.record_sent(messages);

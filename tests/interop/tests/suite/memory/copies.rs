@@ -95,3 +95,41 @@ async fn a_burst_of_reports_with_long_lists_is_examined_in_turns() {
     }
     peak.check();
 }
+
+/// Sends 2,000 calls whose replies have 256 KiB. Returns their errors, once the member has stayed within its memory.
+async fn list_folders_at_once(connections: usize) -> Option<Vec<tonic::Status>> {
+    let (member, peak) = start()?;
+    member.client().kv().txn(long_keys(0)).await.expect("there is room");
+    let clients = Vec::from_iter((0..connections).map(|_| kvorumpb::keys_client::KeysClient::new(connect(&member))));
+    let folder = kvorumpb::ListFolderRequest { prefix: "0/".into(), ..Default::default() };
+    for client in &clients {
+        client.clone().list_folder(folder.clone()).await.expect("one call at a time fits");
+    }
+
+    // The calls pile up in the sockets, and are then accepted together.
+    member.signal(Signal::STOP);
+    let calls = clients.iter().cycle().take(2_000).cloned();
+    let lists = join_all(calls.map(async |mut client| client.list_folder(folder.clone()).await.map(drop)));
+    let resume = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        member.signal(Signal::CONT);
+    };
+    let (lists, ()) = tokio::join!(lists, resume);
+
+    assert_serves_a_watch(&member).await;
+    peak.check();
+    Some(lists.into_iter().filter_map(Result::err).collect())
+}
+
+#[tokio::test]
+async fn a_burst_of_small_calls_with_long_replies_is_rejected_before_it_fills_the_memory() {
+    for refusal in list_folders_at_once(1).await.into_iter().flatten() {
+        assert_eq!(refusal.message(), EtcdError::RequestTooManyRequests.text());
+    }
+}
+
+/// The first reply of each connection is never rejected, so the member must close connections.
+#[tokio::test]
+async fn a_crowd_of_small_calls_with_long_replies_does_not_fill_the_memory() {
+    list_folders_at_once(500).await;
+}
