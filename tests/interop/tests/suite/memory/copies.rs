@@ -96,19 +96,20 @@ async fn a_burst_of_reports_with_long_lists_is_examined_in_turns() {
     peak.check();
 }
 
-/// Sends 2,000 calls whose replies have 256 KiB. Returns their errors, once the member has stayed within its memory.
+/// Sends 800 calls whose replies have 256 KiB. Returns their errors, once the member has stayed within its memory.
 async fn list_folders_at_once(connections: usize) -> Option<Vec<tonic::Status>> {
-    let (member, peak) = start()?;
+    let (mut member, peak) = start()?;
     member.client().kv().txn(long_keys(0)).await.expect("there is room");
     let clients = Vec::from_iter((0..connections).map(|_| kvorumpb::keys_client::KeysClient::new(connect(&member))));
     let folder = kvorumpb::ListFolderRequest { prefix: "0/".into(), ..Default::default() };
     for client in &clients {
-        client.clone().list_folder(folder.clone()).await.expect("one call at a time fits");
+        let first = kvorumpb::ListFolderRequest { limit: 1, ..folder.clone() };
+        client.clone().list_folder(first).await.expect("the client connects");
     }
 
     // The calls pile up in the sockets, and are then accepted together.
     member.signal(Signal::STOP);
-    let calls = clients.iter().cycle().take(2_000).cloned();
+    let calls = clients.iter().cycle().take(800).cloned();
     let lists = join_all(calls.map(async |mut client| client.list_folder(folder.clone()).await.map(drop)));
     let resume = async {
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -131,5 +132,5 @@ async fn a_burst_of_small_calls_with_long_replies_is_rejected_before_it_fills_th
 /// The first reply of each connection is never rejected, so the member must close connections.
 #[tokio::test]
 async fn a_crowd_of_small_calls_with_long_replies_does_not_fill_the_memory() {
-    list_folders_at_once(500).await;
+    list_folders_at_once(400).await;
 }

@@ -183,8 +183,10 @@ async fn roles_get_the_memory_of_keys_that_were_deleted_and_compacted() {
     // The index may have 60 MiB, and the roles below take 13 MiB.
     let mut batch = 0;
     while http::metric(member.url(), "kvorum_memory_index_bytes") < Some(f64::from(55 << 20)) {
-        client.kv().txn(long_keys(batch)).await.expect("there is room");
-        batch += 1;
+        for _ in 0..10 {
+            client.kv().txn(long_keys(batch)).await.expect("there is room");
+            batch += 1;
+        }
     }
     client.compact(delete_all(&client).await, true).await.expect("a compaction");
     client.put("next", "1").await;
