@@ -100,8 +100,8 @@ pub enum TooLarge {
     Items(usize),
 }
 
-/// Checks an encoded [`ExamineRequest`], and returns the number of items in its lists. A megabyte of empty reports would
-/// take hundreds of megabytes when decoded.
+/// Checks an encoded [`ExamineRequest`], and returns the number of items in its lists. A megabyte of empty reports
+/// would take hundreds of megabytes when decoded.
 pub fn check_encoded(message: &[u8]) -> Result<usize, TooLarge> {
     const REPORTS: u64 = 2;
     const SILENT_ENDPOINTS: u64 = 3;

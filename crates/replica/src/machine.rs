@@ -109,8 +109,8 @@ pub struct Progress {
     pub raft_waits: bool,
     /// Committed entries are left, because they exceeded the budget of this call, or wait for a commit.
     pub is_left: bool,
-    /// The next entry may copy stored data, as `ignore_value` does, and too many copies wait for the database. The entry
-    /// waits until a backend commit has taken them ([`Machine::take_commit`]), even with [`ApplyBudget::All`].
+    /// The next entry may copy stored data, as `ignore_value` does, and too many copies wait for the database. The
+    /// entry waits until a backend commit has taken them ([`Machine::take_commit`]), even with [`ApplyBudget::All`].
     pub waits_for_commit: bool,
 }
 
@@ -495,8 +495,8 @@ impl Command {
         }
     }
 
-    /// Whether the entry may write stored data again: a value that it keeps, the rest of a user or role, or keys that it
-    /// deletes without naming them.
+    /// Whether the entry may write stored data again: a value that it keeps, the rest of a user or role, or keys that
+    /// it deletes without naming them.
     fn may_copy(self, request: &InternalRaftRequest) -> bool {
         match self {
             Self::Request => {

@@ -115,8 +115,8 @@ impl Account {
         self.all.until_may_take()
     }
 
-    /// Like [`Self::until_may_take`], for any step of a call. The calls of an ended connection always run, to free their
-    /// memory. Until an evicted connection has ended, it would still keep their replies.
+    /// Like [`Self::until_may_take`], for any step of a call. The calls of an ended connection always run, to free
+    /// their memory. Until an evicted connection has ended, it would still keep their replies.
     #[inline]
     pub fn poll_may_run(&self, context: &Context<'_>) -> Poll<()> {
         if self.has_ended() { Poll::Ready(()) } else { self.all.poll_may_take(context) }
