@@ -210,6 +210,10 @@ fn a_put_that_copies_a_stored_value_waits_while_the_database_is_behind() {
     let txn = InternalRaftRequest { txn: Some(nested), ..InternalRaftRequest::default() };
     let requests = [put(&write), put(&copy), txn.clone(), put(&write), put(&copy), put(&copy), put(&copy), txn];
     assert_eq!(applied_between_commits(&requests), [5, 3]);
+
+    // A nested transaction waits too.
+    let nested = requests[2].clone();
+    assert_eq!(applied_between_commits(&[&requests[..], &[nested]].concat()), [5, 3, 1]);
 }
 
 /// The tombstone of a key has the whole key, while the entry has only its prefix.
