@@ -31,7 +31,7 @@ pub(crate) enum Rule {
     SmallestVoterDecides,
     /// The less room the index has, the fewer writes are in flight.
     LogFollowsIndex,
-    /// A write is rejected if the smallest voter could not apply it beside a full index.
+    /// A transaction is rejected if applying it could run the voter with the least memory out of memory.
     WritesFitAnyVoter,
     /// The longer writes queue in the log, the fewer are let in.
     LogFollowsLatency,

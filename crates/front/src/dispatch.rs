@@ -241,7 +241,8 @@ impl Dispatcher {
                 Err(status) if call.ticket.is_some() && status == EtcdError::NotCapable.into() => {
                     exactly_once::refuse_ticket(&this.context.core, respond);
                 }
-                // Many reads with long replies may have been accepted at once, so check the connection's limit again.
+                // A burst of reads is accepted before any of them has a reply. So `finish_pieces` rejects a long reply
+                // if the connection already has too many unread ones.
                 Ok(frame) if frame.len() > WAITING_CALL_BYTES && !waits.has_proposed => {
                     this.context.replies.finish_pieces(call.method, respond, vec![frame]);
                 }

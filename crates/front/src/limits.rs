@@ -152,7 +152,7 @@ pub const DIAGNOSIS_CONNECTION_TIME_MAX: Duration = Duration::from_secs(30);
 /// liveness probe would wait behind clients, and Kubernetes would restart a member that works.
 pub const PROBE_CONNECTIONS_MAX: usize = 8;
 
-/// The size of a request that names a member's peer URLs. Short URLs take over ten times their size once decoded.
+/// The largest `MemberAdd` or `MemberUpdate` request. Decoding many short peer URLs takes over ten times their size.
 pub const MEMBER_URLS_BYTES_MAX: usize = 64 * 1024;
 
 /// With this many active alarms, clients can raise no more. They may name any member, and each status lists them all.
@@ -162,7 +162,7 @@ pub const ALARMS_MAX: usize = 128;
 /// its watchers, and in the requests that join and leave the queue.
 pub const NAME_COPIES: usize = 12;
 
-/// What one item of a list in a report takes while it is examined.
+/// The memory that `Diagnostics.Examine` needs for each list item in its request, such as one slow request of a report.
 pub const EXAMINED_ITEM_BYTES: usize = 400;
 
 /// Entries in one answer of `Keys.ListFolder`.

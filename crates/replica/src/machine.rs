@@ -152,7 +152,8 @@ pub struct Machine<W> {
     /// The index of the last database received from the leader. Queued entries up to this index are skipped, because
     /// that database contains them.
     installed_index: LogIndex,
-    /// The part of the database's backlog that comes from entries which copy stored data.
+    /// The bytes that wait for the next backend commit and come from entries that [copy stored
+    /// data](Command::may_copy).
     copied_bytes: usize,
     /// The kind of the last applied request, and whether it succeeded.
     last_request: Option<(RequestKind, bool)>,

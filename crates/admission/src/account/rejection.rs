@@ -63,7 +63,8 @@ impl Account {
         let [call, transfer, ..] = self.held();
         let bytes = call + transfer.saturating_sub(self.granted_bytes[Pool::Memory as usize].get());
 
-        // Every large request holds one HTTP/2 window while it waits, so the class also counts the requested bytes.
+        // A waiting request holds one HTTP/2 window, however large it is. So the size class also includes the bytes
+        // that the connection waits for, which tells clients with large requests from those with smaller ones.
         self.count(Tally::Ungranted, bytes, || SizeClass::of(bytes + self.awaited_bytes.get()));
     }
 

@@ -24,7 +24,8 @@ const QUIET_INTERVAL: Duration = Duration::from_millis(100);
 /// The memory of the quiet client's 300 watchers.
 const QUIET_WATCHER_BYTES: usize = 120_000;
 
-/// So many clients that leak watches each get much more than the quiet client needs.
+/// With more clients that leak watches, each may hold as little as the quiet client, and the member cannot tell them
+/// apart.
 const LEAKING_CLIENTS_MAX: usize = 10;
 
 /// The quiet client's writes may be slow for this long in total, while the log's window shrinks.

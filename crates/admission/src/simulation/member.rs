@@ -58,7 +58,7 @@ pub(super) struct Member {
 /// A write in the log, which stays there even if its connection ends.
 pub(super) struct Entry {
     pub(super) bytes: usize,
-    /// The memory that applying the write takes, including `index_growth`.
+    /// The memory that a member needs to apply this entry: its decoded operations, and `index_growth`.
     pub(super) applying_bytes: u64,
     pub(super) index_growth: u64,
     pub(super) grant: Charge,

@@ -74,7 +74,7 @@ pub(super) enum Call {
     Sort {
         bytes: usize,
     },
-    /// A call that keeps a copy of its request for a while, of which the server fails to count all but a small part.
+    /// A call that keeps its request of `bytes` in memory for 5 s, while the server counts only 16 KiB for it.
     Miscounted {
         bytes: usize,
     },

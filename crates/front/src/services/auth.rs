@@ -76,7 +76,7 @@ pub async fn answer(
         check_unambiguous(core, call, grant).await?;
     }
 
-    // A password can always be changed, unless the caller brings a hash of any length.
+    // A password change counts as growth only if its request is long, so that an ordinary one always works.
     let grows = matches!(method, M::UserAdd | M::UserGrantRole | M::RoleAdd | M::RoleGrantPermission)
         || (method == M::UserChangePassword && message.len() > SMALL_WRITE_BYTES);
     let _room = if grows { Some(room_to_grow(core, call, account, message.len()).await?) } else { None };

@@ -183,7 +183,7 @@ pub async fn campaign_behind_large_value(url: &str, connections: usize) -> Resul
     count_closed(elected).and(resigned.map(drop))
 }
 
-/// Observers of an election whose name is as long as a large value. They may be refused, or their connections closed.
+/// Sends 400 `Observe` calls with an election name of 1 MB. The member may reject them, or close their connections.
 pub async fn observe_long_names(url: &str, connections: usize) -> Result<(), Status> {
     let request = election::LeaderRequest { name: vec![b'n'; LEADER_VALUE_BYTES].into() };
     let channels = connect(url, connections, false).into_iter().cycle().take(DELIVERED_BYTES / LEADER_VALUE_BYTES);
