@@ -358,6 +358,24 @@ async fn downgrade_and_cancel(cluster: &Cluster, through: usize) {
     }
 }
 
+/// A cluster also writes by itself, such as its version after a downgrade. Such a write can fall between the readings
+/// of two members.
+#[tokio::test]
+async fn a_write_during_a_comparison_is_no_difference() {
+    let kvorum = Program::under_test();
+    let Some(etcd) = etcd() else { return };
+    let cluster = Cluster::bootstrap(&[&etcd, &kvorum, &kvorum], &[]).await;
+    let client = cluster.client(0);
+    for delay in (0..40).map(Duration::from_millis) {
+        let write = async {
+            tokio::time::sleep(delay).await;
+            client.lease().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await.expect("a lease is granted");
+            client.put("key", b"value").await;
+        };
+        tokio::join!(cluster.agree(), write);
+    }
+}
+
 /// A lease checkpoint written by one leader must be valid for the next leader, which runs the other program. Leaders
 /// write checkpoints every five minutes.
 #[tokio::test]

@@ -4,7 +4,7 @@
 //! Every driver of processes holds a [`Cluster`], and adds only its own faults or commands.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use kvorum_api::etcdserverpb as pb;
@@ -299,25 +299,36 @@ impl Cluster {
     /// # Panics
     /// If a voter does not answer.
     pub async fn compare(&self) -> Result<(i64, u32), String> {
-        let agreed = try_until("all members have the same applied index", LONG, async || {
-            let applied: Vec<u64> = self.statuses().await?.iter().map(|status| status.raft_applied_index).collect();
-            let agree = applied.iter().all(|index| *index == applied[0]);
-            if agree { Ok(()) } else { Err(Status::unavailable(format!("applied {applied:?}"))) }
-        });
-        agreed.await?;
-        let voters = self.voters().await;
-        let holdings = join_all(voters.iter().map(|member| Holdings::of(member))).await;
-        for (member, holding) in voters.iter().zip(&holdings) {
-            if *holding != holdings[0] {
-                let name = &member.name;
-                let first = &voters[0].name;
-                return Err(format!(
-                    "the data of {name} differ from those of {first}:\n{holding:?}\n{:?}",
-                    holdings[0]
-                ));
+        let (deadline, mut before) = (Instant::now() + LONG, self.settled_index().await?);
+        loop {
+            let voters = self.voters().await;
+            let holdings = join_all(voters.iter().map(|member| Holdings::of(member))).await;
+            let Some(odd) = holdings.iter().position(|holding| *holding != holdings[0]) else {
+                return Ok((holdings[0].revision, holdings[0].hash));
+            };
+
+            // Listing a voter's alarms adds one entry. A further entry, such as a new cluster version or the end of a
+            // lease, means that the voters may have been read at different indexes.
+            let after = self.settled_index().await?;
+            if after <= before + voters.len() as u64 || Instant::now() > deadline {
+                let (name, first) = (&voters[odd].name, &voters[0].name);
+                let (held, expected) = (&holdings[odd], &holdings[0]);
+                return Err(format!("the data of {name} differ from those of {first}:\n{held:?}\n{expected:?}"));
             }
+            before = after;
         }
-        Ok((holdings[0].revision, holdings[0].hash))
+    }
+
+    /// Waits until all members have committed and applied the same index, and returns it.
+    async fn settled_index(&self) -> Result<u64, String> {
+        try_until("all members have the same committed and applied index", LONG, async || {
+            let statuses = self.statuses().await?;
+            let indexes = Vec::from_iter(statuses.iter().map(|status| (status.raft_index, status.raft_applied_index)));
+            let (index, _) = indexes[0];
+            let agree = indexes.iter().all(|indexes| *indexes == (index, index));
+            if agree { Ok(index) } else { Err(Status::unavailable(format!("{indexes:?}"))) }
+        })
+        .await
     }
 }
 
