@@ -11,7 +11,7 @@ use kvorum_api::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashResponse, InternalRaftRequest,
     MoveLeaderRequest, MoveLeaderResponse, StatusResponse,
 };
-use kvorum_api::{Code, ETCD_VERSION, MemberId};
+use kvorum_api::{Code, ETCD_VERSION, EtcdError, MemberId};
 use kvorum_base::instruments::Histogram;
 use kvorum_member::core::Core;
 use kvorum_member::forwarding::membership_changes;
@@ -19,7 +19,7 @@ use kvorum_member::space::Defragmentation;
 use kvorum_member::storage::HashLimiter;
 use kvorum_store::{HASH_STEP_RECORDS, Reply};
 use kvorum_telemetry::progress::{Task, TaskKind};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 
 use crate::limits::ALARMS_MAX;
 use crate::thread::read_status;
@@ -32,7 +32,7 @@ pub fn status(core: &Core, call: &Call) -> Result<Bytes, Status> {
     let membership = core.reader.members();
     let mut errors: Vec<String> = Vec::new();
     if core.leader().is_none() {
-        errors.push(kvorum_api::EtcdError::NoLeader.text().to_owned());
+        errors.push(EtcdError::NoLeader.text().to_owned());
     }
     errors.extend(core.files.loss_text());
     errors.extend(core.lifecycle.damage_text().map(str::to_owned));
@@ -159,10 +159,8 @@ pub async fn downgrade(core: &Core, message: Bytes) -> Result<Bytes, Status> {
 /// Lists, activates or deactivates alarms. Every action goes through the log, even listing, as in etcd.
 pub async fn alarm(core: &Core, activation_turn: &Mutex<()>, message: Bytes) -> Result<Bytes, Status> {
     let alarm: AlarmRequest = decode(&message)?;
-    let turn = if alarm.action == i32::from(AlarmAction::Activate) { Some(activation_turn.lock().await) } else { None };
-    if turn.is_some() && core.reader.alarms().len() >= ALARMS_MAX {
-        return Err(Status::new(Code::ResourceExhausted, format!("{ALARMS_MAX} alarms are active; disarm some first")));
-    }
+    let activates = alarm.action == i32::from(AlarmAction::Activate);
+    let _turn = if activates { Some(turn_to_activate(core, activation_turn, alarm).await?) } else { None };
 
     let request = InternalRaftRequest { alarm: Some(alarm), ..InternalRaftRequest::default() };
     let applied = core.propose(request).await?;
@@ -170,4 +168,18 @@ pub async fn alarm(core: &Core, activation_turn: &Mutex<()>, message: Bytes) -> 
         unreachable!("an alarm request is answered with alarms");
     };
     Ok(frame_of(&AlarmResponse { header: core.response_header(applied.revision), alarms }))
+}
+
+/// Waits for the activations before this one, so that a burst cannot pass the limit of alarms.
+async fn turn_to_activate<'turn>(
+    core: &Core,
+    turn: &'turn Mutex<()>,
+    AlarmRequest { member_id, alarm, .. }: AlarmRequest,
+) -> Result<MutexGuard<'turn, ()>, Status> {
+    let turn = tokio::time::timeout(core.config.request_timeout, turn.lock()).await.map_err(|_| EtcdError::Timeout)?;
+    let active = core.reader.alarms();
+    if active.len() >= ALARMS_MAX && !active.contains(&AlarmMember { member_id, alarm }) {
+        return Err(Status::new(Code::ResourceExhausted, format!("{ALARMS_MAX} alarms are active; disarm some first")));
+    }
+    Ok(turn)
 }

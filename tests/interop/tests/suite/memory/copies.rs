@@ -1,6 +1,8 @@
 //! Requests that take far more memory than their size.
 
 use kvorum_api::{authpb, kvorumpb, v3electionpb};
+use kvorum_testkit::process::QUICK_ELECTIONS;
+use kvorum_testkit::wait;
 
 use super::*;
 
@@ -61,6 +63,27 @@ async fn a_burst_of_alarms_raises_no_more_than_the_limit() {
     let refusals = raised.into_iter().filter_map(Result::err).map(|status| status.code());
     assert_eq!(Vec::from_iter(refusals), [Code::ResourceExhausted; 300 - 128]);
     assert_eq!(alarm(pb::alarm_request::AlarmAction::Get, 0).await.expect("a list"), 128);
+
+    let active = client.maintenance().alarm(pb::AlarmRequest::default()).await.expect("a list").into_inner().alarms[0];
+    let again = alarm(pb::alarm_request::AlarmAction::Activate, active.member_id).await;
+    assert_eq!(again.expect("an active alarm needs no room"), 1);
+}
+
+/// Activations take turns, so that their limit holds.
+#[tokio::test]
+async fn alarms_without_a_quorum_time_out_together() {
+    let program = Program::under_test();
+    let mut cluster = Cluster::bootstrap(&[&program, &program], &[QUICK_ELECTIONS]).await;
+    cluster.members[1].kill();
+    let client = cluster.client(0);
+    let activate = async |member_id| {
+        let (action, alarm) = (pb::alarm_request::AlarmAction::Activate.into(), pb::AlarmType::Nospace.into());
+        client.maintenance().alarm(pb::AlarmRequest { action, member_id, alarm }).await.expect_err("no quorum").code()
+    };
+
+    // One after another, the timeouts would take over ten minutes.
+    let codes = tokio::time::timeout(wait::LONG, join_all((1..=100).map(activate))).await;
+    assert_eq!(codes.expect("all calls end"), [Code::Unavailable; 100]);
 }
 
 #[tokio::test]
