@@ -4,11 +4,9 @@
 //! `dispatch_if_permitted` checks that caller's permission, and `dispatch` starts the handler. Before all of them, the
 //! member may [send the call on](sending_on).
 
-use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::ready;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -35,7 +33,7 @@ use crate::services::parts::Parts;
 use crate::services::routes::{CompositeMethod, LeaseWriteMethod, Route, StreamMethod, TaskMethod, WatchMethod};
 use crate::services::watch::{Watch, WatchStreams};
 use crate::services::{auth, cluster, election, health, keys, lock, maintenance, range_stream, snapshot};
-use crate::thread::{CallContext, LeaderCheck};
+use crate::thread::{CallContext, LeaderCheck, spawn_counted};
 use crate::transport::{Call, MessageReader, Responder, Status, add_wait, deadline_reached};
 use crate::turning_away::{is_diagnosis, refusal_during_outage, tells_state};
 
@@ -417,18 +415,6 @@ impl Dispatcher {
             }
         }
     }
-}
-
-/// Starts the task of a call that may wait in a queue without a limit, and counts its memory for the connection.
-///
-/// Thousands of these tasks can be ready at once, and each may allocate much. So none runs while the thread must first
-/// measure the process, or evict connections.
-fn spawn_counted(account: &Rc<Account>, task: impl Future<Output = ()> + 'static) {
-    let (held, mut task) = (account.charge(Purpose::Call, size_of_val(&task)), Box::pin(task));
-    tokio::task::spawn_local(poll_fn(move |context| {
-        ready!(held.account().poll_may_run(context));
-        task.as_mut().poll(context)
-    }));
 }
 
 /// The status of a method that arrives as a unary call although it is routed as a stream, or the reverse.

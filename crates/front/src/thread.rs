@@ -27,9 +27,12 @@ mod streams;
 mod turns;
 mod watch_hub;
 
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::ready;
 
+use kvorum_admission::{Account, Purpose};
 use kvorum_member::core::Core;
 
 pub use callers::Callers;
@@ -50,4 +53,16 @@ pub struct CallContext {
     pub core: Arc<Core>,
     pub callers: Callers,
     pub replies: Rc<Replies>,
+}
+
+/// Starts the task of a call that may wait in a queue without a limit, and counts its memory for the connection.
+///
+/// Thousands of these tasks can be ready at once, and each may allocate much. So none runs while the thread must first
+/// measure the process, or evict connections.
+pub fn spawn_counted(account: &Rc<Account>, task: impl Future<Output = ()> + 'static) {
+    let (held, mut task) = (account.charge(Purpose::Call, size_of_val(&task)), Box::pin(task));
+    tokio::task::spawn_local(poll_fn(move |context| {
+        ready!(held.account().poll_may_run(context));
+        task.as_mut().poll(context)
+    }));
 }

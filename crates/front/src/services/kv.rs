@@ -30,7 +30,7 @@ use log_entry::{COMPACTION_TAG, DELETE_RANGE_TAG, PUT_TAG, TXN_TAG, canonical, c
 use store_reply::{ReplyOwner, StoreReply};
 
 use crate::services::routes::KvMethod;
-use crate::thread::{CallContext, Proposals, Reads, wait_for_room};
+use crate::thread::{CallContext, Proposals, Reads, spawn_counted, wait_for_room};
 use crate::transport::{Call, Responder, Status, add_wait, decode, frame_of_reply, malformed};
 
 pub struct Kv {
@@ -126,9 +126,8 @@ impl Kv {
             KvMethod::Txn => match txn_size::check_encoded(&self.context.core, &message) {
                 Ok(..=MODEST_BYTES) => self.txn(&call, &message, &mut respond),
                 Ok(bytes) => {
-                    return drop(tokio::task::spawn_local(
-                        Rc::clone(self).decode_in_turn(bytes, call, message, respond),
-                    ));
+                    let account = Rc::clone(respond.account());
+                    return spawn_counted(&account, Rc::clone(self).decode_in_turn(bytes, call, message, respond));
                 }
                 Err(error) => Err(error.into()),
             },
