@@ -33,7 +33,7 @@ use crate::services::parts::Parts;
 use crate::services::routes::{CompositeMethod, LeaseWriteMethod, Route, StreamMethod, TaskMethod, WatchMethod};
 use crate::services::watch::{Watch, WatchStreams};
 use crate::services::{auth, cluster, election, health, keys, lock, maintenance, range_stream, snapshot};
-use crate::thread::{CallContext, LeaderCheck, spawn_counted};
+use crate::thread::{Answer, CallContext, LeaderCheck, spawn_counted};
 use crate::transport::{Call, MessageReader, Responder, Status, add_wait, deadline_reached};
 use crate::turning_away::{is_diagnosis, refusal_during_outage, tells_state};
 
@@ -203,11 +203,11 @@ impl Dispatcher {
     /// Not inlined: the futures of the handlers take kilobytes of stack, and every put and range would touch
     /// each of those pages.
     #[inline(never)]
-    fn spawn_answer(
+    fn spawn_answer<A: Into<Answer>>(
         self: &Rc<Self>,
         call: Call,
         mut respond: Responder,
-        answer: impl AsyncFnOnce(&Self, &Call, &Rc<Account>) -> Result<Bytes, Status> + 'static,
+        answer: impl AsyncFnOnce(&Self, &Call, &Rc<Account>) -> Result<A, Status> + 'static,
     ) {
         let requester = self.context.core.audit.as_ref().and_then(|_| respond.requester());
         let this = Rc::clone(self);
@@ -235,16 +235,21 @@ impl Dispatcher {
                 respond.mark_errors(waits.entry.is_some());
             }
 
-            match result {
+            let replies = &this.context.replies;
+            match result.map(A::into) {
                 Err(status) if call.ticket.is_some() && status == EtcdError::NotCapable.into() => {
                     exactly_once::refuse_ticket(&this.context.core, respond);
                 }
+                Err(status) => replies.fail(call.method, respond, status),
+                Ok(Answer::Long(reply)) => {
+                    spawn_counted(&account, Rc::clone(replies).finish_long(call.method, call.deadline, respond, reply));
+                }
                 // A burst of reads is accepted before any of them has a reply. So `finish_pieces` rejects a long reply
                 // if the connection already has too many unread ones.
-                Ok(frame) if frame.len() > WAITING_CALL_BYTES && !waits.has_proposed => {
-                    this.context.replies.finish_pieces(call.method, respond, vec![frame]);
+                Ok(Answer::Frame(frame)) if frame.len() > WAITING_CALL_BYTES && !waits.has_proposed => {
+                    replies.finish_pieces(call.method, respond, vec![frame]);
                 }
-                result => this.context.replies.finish(call.method, respond, result),
+                Ok(Answer::Frame(frame)) => replies.finish(call.method, respond, Ok(frame)),
             }
         });
     }
@@ -295,16 +300,14 @@ impl Dispatcher {
         call: &Call,
         account: &Rc<Account>,
         message: Bytes,
-    ) -> Result<Bytes, Status> {
+    ) -> Result<Answer, Status> {
         use TaskMethod as T;
         let CallContext { core, callers, .. } = &*self.context;
-        let Resources { dialer, defragmentation, answers, long_key_list_turn, alarm_turn, .. } = &*self.resources;
+        let Resources { dialer, defragmentation, answers, alarm_turn, .. } = &*self.resources;
         let diagnostics = Diagnostics { core, dialer, answers, has_password: call.credentials.has_password() };
 
-        match method {
-            T::LeaseTimeToLive => {
-                lease::time_to_live(core, callers, dialer, long_key_list_turn, call, account, message).await
-            }
+        let frame = match method {
+            T::LeaseTimeToLive => return lease::time_to_live(core, callers, dialer, call, account, message).await,
             T::LeaseLeases => lease::leases(core, callers, call, account).await,
             T::MemberList => cluster::member_list(core, callers, call, message).await,
             T::MemberAdd => cluster::member_add(core, message).await,
@@ -329,7 +332,8 @@ impl Dispatcher {
             T::Diagnose => diagnostics.diagnose(message).await,
             T::Examine => diagnostics.examine(account, message).await,
             T::Report => diagnostics.report(message).await,
-        }
+        };
+        frame.map(Answer::Frame)
     }
 
     /// Starts a streaming call. A Watch stream is added to `watches`, the watch streams of its connection; any other

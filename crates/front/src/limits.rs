@@ -105,9 +105,6 @@ pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// The size of each WebSocket connection's read buffer. tungstenite's default is 128 KiB.
 pub const WEBSOCKET_READ_BYTES: usize = 4 * 1024;
 
-/// A member builds one list of a lease's keys at a time if the list has this size, because that takes several copies.
-pub const LONG_KEY_LIST_BYTES_MIN: usize = 1024 * 1024;
-
 /// Keys whose value lengths are summed up before the thread handles other requests.
 pub const MEASURE_SLICE_KEYS: usize = 2_000;
 

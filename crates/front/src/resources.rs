@@ -20,8 +20,6 @@ pub struct Resources {
     pub dialer: Dialer,
     pub renewal_forwarder: Arc<RenewalForwarder>,
     pub answers: SharedAnswers,
-    /// Lets only one `LeaseTimeToLive` call at a time list the keys of a large lease.
-    pub long_key_list_turn: tokio::sync::Mutex<()>,
     /// Lets only one client at a time raise an alarm, so that a burst does not pass the limit of alarms.
     pub alarm_turn: tokio::sync::Mutex<()>,
 }

@@ -41,7 +41,7 @@ pub use leader_wait::LeaderCheck;
 pub use proposals::{Proposals, wait_for_room};
 pub use reader_pool::{on_reader_pool, read_status, timed_read};
 pub use reads::{Reads, linearize};
-pub use replies::{Replies, StreamedCall};
+pub use replies::{Answer, LongReply, Replies, StreamedCall};
 pub use rounds::Rounds;
 pub use slices::{end_slice, next_slice};
 pub use streams::{ServerStream, StreamAborted, interruption, left_behind, refusal_while_left_behind};

@@ -427,7 +427,8 @@ impl Reader {
     /// The keys attached to a lease, sorted; empty if there is no such lease.
     pub fn lease_keys(&self, id: LeaseId) -> Vec<Arc<[u8]>> {
         let leases = self.shared.leases.read();
-        let mut keys: Vec<Arc<[u8]>> = leases.keys(id).cloned().collect();
+        let mut keys = Vec::with_capacity(leases.key_count(id));
+        keys.extend(leases.keys(id).cloned());
         if leases.has_unmerged_keys(id) {
             drop(leases);
             keys.sort_unstable();

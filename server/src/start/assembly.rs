@@ -66,7 +66,6 @@ pub fn resources(
     dialer: &Dialer,
 ) -> Result<Arc<Resources>, StartError> {
     Ok(Arc::new(Resources {
-        long_key_list_turn: tokio::sync::Mutex::default(),
         alarm_turn: tokio::sync::Mutex::default(),
         databases: Databases::new(Arc::clone(backend), config.snapshot_dir(), config.requests.copy_limits),
         defragmentation: Defragmentation::new(Arc::clone(core), Arc::clone(backend), dialer.clone()),

@@ -507,18 +507,26 @@ fn unread_keys_of_a_lease() {
 }
 
 #[test]
-fn long_lists_of_a_leases_keys_take_turns() {
+fn long_lists_of_a_leases_keys_arrive_whole() {
     run(async {
         let member = Member::start(&tools::server_under_test(), &[]).expect("the member starts");
         let lease = member.client().grant(600).await;
-        let key = "k".repeat(1 << 20);
-        member.client().try_put(pb::PutRequest { lease, ..put(&key, "") }).await.expect("a put");
+        let keys = ["a".repeat(1 << 20), "bbb".to_owned(), "c".repeat(70_000), "ddd".to_owned()];
+        for key in &keys {
+            member.client().try_put(pb::PutRequest { lease, ..put(key, "") }).await.expect("a put");
+        }
 
         let request = pb::LeaseTimeToLiveRequest { id: lease, keys: true };
         let calls = (0..4).map(async |_| member.client().lease().lease_time_to_live(request).await);
         for response in futures_util::future::try_join_all(calls).await.expect("each call gets its turn") {
-            assert!(response.into_inner().keys == [key.as_bytes()]);
+            assert!(response.into_inner().keys == keys);
         }
+
+        let body = format!(r#"{{"ID":{lease},"keys":true}}"#);
+        let (_, json) = kvorum_testkit::http::post(member.url(), "/v3/lease/timetolive", &body);
+        let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+        let lengths = json["keys"].as_array().expect("keys").iter().map(|key| key.as_str().expect("base64").len());
+        assert_eq!(Vec::from_iter(lengths), keys.map(|key| key.len().div_ceil(3) * 4));
     });
 }
 

@@ -130,7 +130,8 @@ impl Client {
 
     pub async fn time_to_live(&self, id: i64) -> pb::LeaseTimeToLiveResponse {
         let request = pb::LeaseTimeToLiveRequest { id, keys: true };
-        self.lease().lease_time_to_live(request).await.expect("a time to live").into_inner()
+        let mut lease = self.lease().max_decoding_message_size(usize::MAX);
+        lease.lease_time_to_live(request).await.expect("a time to live").into_inner()
     }
 
     pub async fn keep_alive(&self) -> KeepAlive {

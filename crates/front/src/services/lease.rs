@@ -1,11 +1,12 @@
 //! The unary calls of the Lease service: grants and revocations go through the log, remaining times come from the
 //! leader's timers.
 
+use std::iter;
 use std::rc::Rc;
-use std::time::Instant;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_admission::{Account, Pool};
+use kvorum_admission::{Account, Charge, Pool};
 use kvorum_api::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -16,14 +17,19 @@ use kvorum_member::core::Core;
 use kvorum_member::forwarding::lease_times;
 use kvorum_peer::Dialer;
 use kvorum_store::{Access, Reply, quota_cost};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, LONG_KEY_LIST_BYTES_MIN};
+use crate::limits::{FIRST_LEASE_KEYS_MAX, FIRST_LEASES_MAX, RANGE_SLICE_BYTES};
 use crate::services::kv::exactly_once;
-use crate::thread::{Callers, wait_for_room};
-use crate::transport::{Call, Status, decode, frame_of};
+use crate::thread::{Answer, Callers, LongReply, wait_for_room};
+use crate::transport::{Call, HEAD_BYTES, Status, begin_frame, decode, finish_head, frame_of};
 
 /// The size of a lease in an encoded list.
 const LISTED_LEASE_BYTES: usize = 12;
+
+/// The field number of [`LeaseTimeToLiveResponse::keys`].
+const KEYS_TAG: u32 = 5;
 
 pub async fn grant(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Status> {
     let mut grant: LeaseGrantRequest = decode(&message)?;
@@ -54,45 +60,69 @@ pub async fn revoke(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, S
 }
 
 /// Returns the remaining TTL of a lease, and its keys if requested. A missing lease has TTL -1; this is not an error.
+///
+/// The keys come from this member's own store. In an answer of the leader, both members would hold the whole list.
 pub async fn time_to_live(
     core: &Core,
     callers: &Callers,
     dialer: &Dialer,
-    long_key_list_turn: &tokio::sync::Mutex<()>,
     call: &Call,
     account: &Rc<Account>,
     message: Bytes,
-) -> Result<Bytes, Status> {
-    let request: LeaseTimeToLiveRequest = decode(&message)?;
-    let list_bytes = if request.keys { core.reader.lease_key_list_bytes(LeaseId(request.id)) } else { 0 };
-    let _held = account.grant_for_work(list_bytes).await;
+) -> Result<Answer, Status> {
+    let LeaseTimeToLiveRequest { id, keys: wants_keys } = decode(&message)?;
+    let found = lease_times(core, dialer, LeaseId(id)).await?;
+    // The header is always this member's own, even if the leader supplied the times.
+    let with_header = |times| LeaseTimeToLiveResponse { header: core.current_header(), ..times };
+    let missing = LeaseTimeToLiveResponse { id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
+    let times = match found {
+        Some(times) if wants_keys => times,
+        found => return Ok(frame_of(&with_header(found.unwrap_or(missing))).into()),
+    };
 
-    let began = core.now();
-    let _turn = if list_bytes >= LONG_KEY_LIST_BYTES_MIN { Some(long_key_list_turn.lock().await) } else { None };
+    callers.linearize(call).await?;
+    if account.is_full() {
+        return Err(EtcdError::RequestTooManyRequests.into());
+    }
+    let held = account.grant(Pool::Memory, core.reader.lease_key_list_bytes(LeaseId(id))).await;
+    let keys = core.reader.lease_keys(LeaseId(id));
+    // The lease may have ended since the leader answered.
+    if core.reader.lease(LeaseId(id)).is_none() {
+        return Ok(frame_of(&with_header(missing)).into());
+    }
+    check_may_read(callers, call, &keys)?;
+    Ok(with_keys(&with_header(times), keys, held))
+}
 
-    let found = lease_times(core, dialer, began, &request).await?;
-    if request.keys {
-        // A long list of keys is not checked and encoded if the client has left while it was collected.
-        tokio::task::yield_now().await;
-        if call.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-            return Err(Status::deadline_exceeded());
+/// A reply whose keys are encoded as its client reads them. A whole copy would not fit beside a full index.
+fn with_keys(times: &LeaseTimeToLiveResponse, keys: Vec<Arc<[u8]>>, held: Charge) -> Answer {
+    let field_bytes = |key: &Arc<[u8]>| key_len(KEYS_TAG) + encoded_len_varint(key.len() as u64) + key.len();
+    let message_bytes = times.encoded_len() + keys.iter().map(field_bytes).sum::<usize>();
+
+    let mut keys = keys.into_iter();
+    let mut fill = move |mut piece: Vec<u8>| {
+        while piece.len() < RANGE_SLICE_BYTES
+            && let Some(key) = keys.next()
+        {
+            encode_key(KEYS_TAG, WireType::LengthDelimited, &mut piece);
+            encode_varint(key.len() as u64, &mut piece);
+            piece.extend_from_slice(&key);
         }
+        piece
+    };
+
+    let mut first = begin_frame(times.encoded_len());
+    times.encode_raw(&mut first);
+    let first = finish_head(fill(first), message_bytes);
+    if first.len() == HEAD_BYTES + message_bytes {
+        return first.into();
     }
-    if let Some(found) = found.as_ref().filter(|found| !found.keys.is_empty())
-        && callers.are_checked()
-    {
-        // The answer may come from the leader, with keys and permissions that this member has not applied yet.
-        callers.linearize(call).await?;
-        check_may_read(callers, call, &found.keys)?;
-    }
-    let missing = || LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
-    let response = found.unwrap_or_else(missing);
-    // The header is always this member's own, even if the leader supplied the answer.
-    Ok(frame_of(&LeaseTimeToLiveResponse { header: core.current_header(), ..response }))
+    let rest = iter::repeat_with(move || Bytes::from(fill(Vec::new()))).take_while(|piece| !piece.is_empty());
+    Answer::Long(Box::new(LongReply { message_bytes, first, rest: Box::new(rest), _held: held }))
 }
 
 /// Returns an error unless the caller may read all keys of the lease (CVE-2023-32082).
-fn check_may_read(callers: &Callers, call: &Call, keys: &[Bytes]) -> Result<(), EtcdError> {
+fn check_may_read(callers: &Callers, call: &Call, keys: &[Arc<[u8]>]) -> Result<(), EtcdError> {
     let Some(auth) = callers.auth() else { return Ok(()) };
     if auth.check_admin(call.caller()).is_ok() {
         return Ok(());
@@ -122,8 +152,8 @@ pub async fn first_keys(core: &Core, callers: &Callers, call: &Call, message: By
     let FirstLeaseKeysRequest { lease } = decode(&message)?;
     callers.linearize(call).await?;
     let (keys, count) = core.reader.first_lease_keys(LeaseId(lease), FIRST_LEASE_KEYS_MAX);
-    let keys: Vec<Bytes> = keys.into_iter().map(Bytes::from_owner).collect();
     check_may_read(callers, call, &keys)?;
+    let keys = keys.into_iter().map(Bytes::from_owner).collect();
     Ok(frame_of(&FirstLeaseKeysResponse { header: core.current_header(), keys, count: count as u64 }))
 }
 

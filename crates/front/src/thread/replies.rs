@@ -19,11 +19,12 @@ use kvorum_watch::WatchHub;
 
 use super::ended_call::EndedCall;
 use super::short_reads::ShortReads;
-use super::slices::next_slice;
+use super::slices::{end_slice, next_slice};
 use super::turns::Turns;
 use crate::limits::{FIRST_SLICES_PER_THREAD, LAGGING_WATCHERS_MAX, LONG_RANGES_PER_THREAD, NAMED_WATCHERS_MIN};
 use crate::transport::{
-    Call, CallRecord, HEAD_BYTES, Responder, Status, StreamMeter, StreamResponder, add_wait, deadline_reached,
+    Call, CallRecord, HEAD_BYTES, MESSAGE_BYTES_MAX, Responder, Status, StreamMeter, StreamResponder, add_wait,
+    deadline_reached,
 };
 
 pub struct Replies {
@@ -37,6 +38,28 @@ pub struct Replies {
     /// Limits how many replies wait in `first_slices`, where a call can no longer be canceled.
     pub first_turns: Rc<Turns>,
     pub first_slices: Rc<ShortReads>,
+}
+
+/// What the task of a unary call returns.
+pub enum Answer {
+    Frame(Bytes),
+    Long(Box<LongReply>),
+}
+
+impl From<Bytes> for Answer {
+    fn from(frame: Bytes) -> Self {
+        Self::Frame(frame)
+    }
+}
+
+/// A reply whose pieces are encoded as the client reads them.
+pub struct LongReply {
+    pub message_bytes: usize,
+    /// Begins with the head of the frame.
+    pub first: Bytes,
+    pub rest: Box<dyn Iterator<Item = Bytes>>,
+    /// The grant for all that the reply keeps in memory.
+    pub _held: Charge,
 }
 
 impl Replies {
@@ -80,6 +103,30 @@ impl Replies {
         }
         self.record_success(method, &respond, pieces.iter().map(Bytes::len).sum());
         respond.reply(pieces);
+    }
+
+    /// Answers a unary call at the client's pace.
+    pub async fn finish_long(
+        self: Rc<Self>,
+        method: GrpcMethod,
+        deadline: Option<Instant>,
+        mut respond: Responder,
+        reply: Box<LongReply>,
+    ) {
+        let LongReply { message_bytes, first: mut piece, rest, _held } = *reply;
+        if message_bytes > MESSAGE_BYTES_MAX {
+            return self.fail(method, respond, Status::message_too_large(message_bytes));
+        }
+
+        let mut streamed = self.begin_streamed(method, deadline, &mut respond, message_bytes);
+        let Some(mut stream) = respond.stream() else { return };
+        for next in rest {
+            if !streamed.send(&mut stream, std::mem::replace(&mut piece, next)).await {
+                return;
+            }
+            end_slice().await;
+        }
+        streamed.finish(stream, piece).await;
     }
 
     fn record_success(&self, method: GrpcMethod, respond: &Responder, bytes: usize) {

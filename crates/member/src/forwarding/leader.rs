@@ -2,7 +2,6 @@
 //! ask and for how long; this module does the waiting.
 
 use kvorum_api::{EtcdError, MemberId};
-use kvorum_base::clock::MemberTime;
 use kvorum_base::urls::Url;
 use kvorum_replica::leader_call::{Attempt, LeaderCall};
 
@@ -16,14 +15,10 @@ pub enum Leader {
     At(Vec<Url>),
 }
 
-/// Calls `ask` until it returns an answer, for at most one request timeout from `began`. An attempt is cancelled when
-/// it takes too long, or when another member becomes leader.
-pub async fn ask_leader<T>(
-    core: &Core,
-    began: MemberTime,
-    mut ask: impl AsyncFnMut(Leader) -> Option<T>,
-) -> Result<T, EtcdError> {
-    let mut call = LeaderCall::new(began, core.raft().config());
+/// Calls `ask` until it returns an answer, for at most one request timeout. An attempt is cancelled when it takes too
+/// long, or when another member becomes leader.
+pub async fn ask_leader<T>(core: &Core, mut ask: impl AsyncFnMut(Leader) -> Option<T>) -> Result<T, EtcdError> {
+    let mut call = LeaderCall::new(core.now(), core.raft().config());
     let mut stop = core.lifecycle.watch_stop();
     let mut attempts = 0;
 

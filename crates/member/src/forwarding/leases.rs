@@ -23,7 +23,6 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use kvorum_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_api::{EtcdError, LeaseId, RenewalOutcome, WhileUndecided};
-use kvorum_base::clock::MemberTime;
 use kvorum_peer::questions::{self, LeaseUnanswered};
 use kvorum_peer::{Dialer, LeaseRefusal};
 use kvorum_replica::Renewed;
@@ -292,17 +291,16 @@ async fn in_parts(ids: &[LeaseId], begin: impl Fn(&[LeaseId], oneshot::Sender<Re
     Ok(outcomes)
 }
 
-/// Returns the granted and remaining time of a lease, and its keys if requested; `None` if the lease does not exist.
-/// Works on any member. The wait for a leader counts from `began`.
+/// Returns the granted and remaining time of a lease; `None` if the lease does not exist. Works on any member.
 pub async fn lease_times(
     core: &Core,
     dialer: &Dialer,
-    began: MemberTime,
-    request: &LeaseTimeToLiveRequest,
+    id: LeaseId,
 ) -> Result<Option<LeaseTimeToLiveResponse>, EtcdError> {
-    ask_leader(core, began, async |leader| match leader {
-        Leader::Here => times_as_leader(core, request).await.ok(),
-        Leader::At(urls) => match questions::lease_times(dialer, &urls, *request, core.config.request_timeout).await {
+    let request = LeaseTimeToLiveRequest { id: id.0, keys: false };
+    ask_leader(core, async |leader| match leader {
+        Leader::Here => times_as_leader(core, &request).await.ok(),
+        Leader::At(urls) => match questions::lease_times(dialer, &urls, request, core.config.request_timeout).await {
             // A leader that runs etcd reports a negative TTL for a lease that has run out but may not be revoked yet.
             Ok(response) => Some(Some(LeaseTimeToLiveResponse { ttl: response.ttl.max(0), ..response })),
             Err(LeaseUnanswered::Refused(LeaseRefusal::NotFound)) => Some(None),

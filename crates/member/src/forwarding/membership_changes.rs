@@ -80,7 +80,7 @@ pub async fn promote(
     let was_voter = is_learner() == Some(false);
 
     let mut attempts = 0;
-    let promoted = ask_leader(core, core.now(), async |leader| {
+    let promoted = ask_leader(core, async |leader| {
         attempts += 1;
         match leader {
             Leader::Here => {

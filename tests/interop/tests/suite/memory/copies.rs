@@ -51,6 +51,40 @@ async fn long_hashes_of_passwords_are_rejected_before_they_take_a_quarter_of_the
 }
 
 #[tokio::test]
+async fn the_keys_of_a_lease_that_fills_the_index_are_listed_without_a_copy() {
+    let program = Program::under_test();
+    let mut cluster = Cluster::prepare_all(&[&program; 2], FLAGS.map(str::to_owned)[..2].to_vec());
+    let Some(members) = cluster.members.drain(..).map(limited).collect() else { return };
+    cluster.members = members;
+    cluster.start_together().expect("the members start");
+    let client = cluster.client(0);
+    let lease = client.grant(3_600).await;
+
+    let mut keys = Vec::new();
+    loop {
+        let batch = Vec::from_iter((keys.len()..).take(100).map(|number| format!("{number:03000}")));
+        let leased = |key: &String| pb::request_op::Request::RequestPut(pb::PutRequest { lease, ..put(key, "") });
+        let success = batch.iter().map(|key| pb::RequestOp { request: Some(leased(key)) }).collect();
+        match client.kv().txn(pb::TxnRequest { success, ..Default::default() }).await {
+            Ok(_) => keys.extend(batch),
+            Err(refusal) => break assert_eq!(refusal.message(), EtcdError::NoSpace.text()),
+        }
+    }
+
+    // One of the two follows.
+    for member in &cluster.members {
+        member.client().get("applied").await;
+        let before = usage::memory(member.process_id()).expect("it runs").anonymous_bytes;
+        let peak = Peak::of(member);
+        assert!(member.client().time_to_live(lease).await.keys == keys);
+
+        let growth = peak.0.load(Ordering::Relaxed).saturating_sub(before) as usize;
+        assert!(growth < keys.len() * 3_000 / 2, "{growth} bytes for {} keys", keys.len());
+        peak.check();
+    }
+}
+
+#[tokio::test]
 async fn a_burst_of_alarms_raises_no_more_than_the_limit() {
     let Some((member, _peak)) = start() else { return };
     let client = member.client();
