@@ -23,7 +23,7 @@ use http::{HeaderMap, HeaderValue};
 use kvorum_api::EtcdError;
 use kvorum_base::clock::MemberTime;
 use kvorum_base::ids::bytes_to_hex;
-use kvorum_store::{AuthState, Caller, Reader, TokenChange};
+use kvorum_store::{Caller, Reader, TokenChange};
 use parking_lot::Mutex;
 
 use crate::limits::REFUSAL_LINES_PER_SECOND_MAX;
@@ -291,17 +291,17 @@ impl Authenticator {
 
     /// Identifies a caller [with a password](Credentials::has_password) by this member's copy of the users, which may
     /// be old.
-    pub async fn verify_password(&self, auth: &AuthState, credentials: &Credentials) -> Result<Identity, EtcdError> {
+    pub async fn verify_password(&self, reader: &Reader, credentials: &Credentials) -> Result<Identity, EtcdError> {
         let allowed = credentials.user_and_password().filter(|_| !matches!(self.tokens, Tokens::None));
         let (user, password) = allowed.ok_or(EtcdError::AuthFailed)?;
-        let hash = auth.password_hash(&user)?.ok_or(EtcdError::AuthFailed)?.to_vec();
-        let digest = digest::digest(&digest::SHA256, &[&hash, password.as_bytes()].concat()).as_ref().to_vec();
+        let (Some(hash), revision) = reader.password_hash(&user)? else { return Err(EtcdError::AuthFailed) };
+        let digest = digest::digest(&digest::SHA256, &[&hash[..], password.as_bytes()].concat()).as_ref().to_vec();
         let is_known = *self.last_password.lock() == digest;
         if !is_known && !self.passwords.run(move || passwords::is_password(&password, &hash)).await? {
             return Err(EtcdError::AuthFailed);
         }
         *self.last_password.lock() = digest;
-        Ok(Identity { user: user.into(), revision: auth.revision() })
+        Ok(Identity { user: user.into(), revision })
     }
 
     /// The same on members that accept each other's tokens. Shows no key.

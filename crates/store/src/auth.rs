@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use kvorum_api::authpb::{self, Role};
 use kvorum_api::etcdserverpb::request_op::Request;
 use kvorum_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
@@ -103,6 +104,20 @@ pub struct AuthState {
     bytes: usize,
 }
 
+/// A reader's reference to the [`AuthState`]. While it exists, the next change of users or roles copies the whole
+/// state. So `clippy.toml` forbids holding it across an `await`, where each waiting call could keep its own copy.
+#[derive(Debug, Default)]
+pub struct SharedAuth(pub(crate) Arc<AuthState>);
+
+impl std::ops::Deref for SharedAuth {
+    type Target = AuthState;
+
+    #[inline]
+    fn deref(&self) -> &AuthState {
+        &self.0
+    }
+}
+
 #[derive(Clone)]
 struct User {
     record: Arc<authpb::User>,
@@ -186,12 +201,12 @@ impl AuthState {
     ///
     /// # Errors
     /// `AuthNotEnabled` while authentication is disabled, and `AuthFailed` for a user that does not exist.
-    pub fn password_hash(&self, user: &str) -> Result<Option<&[u8]>, EtcdError> {
+    pub fn password_hash(&self, user: &str) -> Result<Option<Bytes>, EtcdError> {
         if !self.enabled {
             return Err(EtcdError::AuthNotEnabled);
         }
         let user = self.users.get(user).ok_or(EtcdError::AuthFailed)?;
-        Ok((!has_no_password(&user.record)).then_some(&user.record.password[..]))
+        Ok((!has_no_password(&user.record)).then(|| user.record.password.clone()))
     }
 
     /// Checks whether the caller may administer the cluster: users, members and the like.

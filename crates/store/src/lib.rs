@@ -49,7 +49,7 @@ mod untrusted;
 
 pub use apply::changes::{Change, EntryChanges};
 pub use apply::{Applied, Effects, LeaseChange, ReplyTo, Writer};
-pub use auth::{AUTH_NAME_BYTES_MAX, Access, AuthState, Caller, Token, TokenChange};
+pub use auth::{AUTH_NAME_BYTES_MAX, Access, AuthState, Caller, SharedAuth, Token, TokenChange};
 pub use backend::{Backend, BackendError, Bucket, CommitBatch, Operation, ReadTransaction};
 pub use check::{
     check_delete_range, check_put, check_range, check_txn, is_read_only, is_serializable_txn, put_cost, quota_cost,

@@ -10,7 +10,7 @@ use kvorum_api::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest, Rang
 use kvorum_api::{EtcdError, LeaseId, LogIndex};
 
 use crate::apply::Applied;
-use crate::auth::{Access, AuthState, Caller};
+use crate::auth::{Access, AuthState, Caller, SharedAuth};
 use crate::backend::BackendError;
 use crate::error::{HistoryError, ReadError};
 use crate::event::{Event, checked_key_of};
@@ -350,8 +350,14 @@ impl Reader {
         self.shared.auth_generation()
     }
 
-    pub fn auth(&self) -> Arc<AuthState> {
-        self.shared.share_auth()
+    pub fn auth(&self) -> SharedAuth {
+        SharedAuth(self.shared.share_auth())
+    }
+
+    /// [`AuthState::password_hash`], and the auth revision at which the user had it.
+    pub fn password_hash(&self, user: &str) -> Result<(Option<bytes::Bytes>, u64), EtcdError> {
+        let auth = self.auth();
+        Ok((auth.password_hash(user)?, auth.revision()))
     }
 
     /// Checks whether the caller may run a transaction. A put with a lease also needs write permission for that lease's

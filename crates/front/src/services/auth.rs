@@ -90,7 +90,8 @@ pub async fn answer(
 /// Waits for room in the log, and then checks that users and roles may grow. In that order, only few writes that have
 /// passed the check are not applied yet.
 async fn room_to_grow(core: &Core, call: &Call, account: &Rc<Account>, bytes: usize) -> Result<Charge, Status> {
-    let room = account.grant(Pool::Log, bytes.max(SMALL_WRITE_BYTES)).await;
+    let room = account.grant(Pool::Log, bytes.max(SMALL_WRITE_BYTES));
+    let room = tokio::time::timeout(core.config.request_timeout, room).await.map_err(|_| EtcdError::Timeout)?;
     if core.quota().is_auth_full() {
         check_admin_before_work(core, call).await?;
         space::make_room(core, 1).await;
@@ -179,9 +180,7 @@ async fn authenticate(core: &Core, call: &Call, message: Bytes) -> Result<Bytes,
     }
     linearize(core).await?;
     for _ in 0..LOGIN_ATTEMPTS_MAX {
-        let auth = core.reader.auth();
-        let checked_revision = auth.revision();
-        check_password(core, call, &login, auth.password_hash(&login.name))
+        let checked_revision = check_password(core, call, &login)
             .await
             .inspect_err(|status| log_refused_login(&core.authenticator, &login.name, status))?;
         let request = InternalAuthenticateRequest {
@@ -203,14 +202,13 @@ async fn authenticate(core: &Core, call: &Call, message: Bytes) -> Result<Bytes,
 /// A login at a member that has lost its files, so that an operator can save its data. Such a member writes no log, so
 /// it checks the password against its own copy of the users, and no other member learns a simple token.
 async fn authenticate_locally(core: &Core, call: &Call, login: &AuthenticateRequest) -> Result<Bytes, Status> {
-    let auth = core.reader.auth();
-    check_password(core, call, login, auth.password_hash(&login.name))
+    let auth_revision = check_password(core, call, login)
         .await
         .inspect_err(|status| log_refused_login(&core.authenticator, &login.name, status))?;
 
     let token = {
         // While the machine is locked, no entry changes the password or ends tokens.
-        let machine = core.locks.machine.try_lock().filter(|_| core.reader.auth().revision() == auth.revision());
+        let machine = core.locks.machine.try_lock().filter(|_| core.reader.auth().revision() == auth_revision);
         let _machine = machine.ok_or(EtcdError::RequestTooManyRequests)?;
         let index = core.reader.applied_index().0.saturating_sub(1);
         let token = Token(format!("{}.{index}", core.authenticator.token_prefix()).into());
@@ -218,7 +216,7 @@ async fn authenticate_locally(core: &Core, call: &Call, login: &AuthenticateRequ
         core.authenticator.record_applied(core.now(), &core.reader, vec![assigned]);
         token
     };
-    let reply = Reply::Authenticated { token, auth_revision: auth.revision() };
+    let reply = Reply::Authenticated { token, auth_revision };
     let mut applied = Applied { reply, revision: core.reader.revision(), pending: None };
     sign(&core.authenticator, &login.name, &mut applied).await?;
     Ok(frame(core, &applied))
@@ -240,20 +238,18 @@ async fn log_out(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, Stat
     Ok(frame_of(&LogOutResponse { header: core.current_header() }))
 }
 
-async fn check_password(
-    core: &Core,
-    call: &Call,
-    login: &AuthenticateRequest,
-    hash: Result<Option<&[u8]>, EtcdError>,
-) -> Result<(), Status> {
-    let Some(hash) = hash?.map(<[u8]>::to_vec) else { return Err(Status::new(Code::Unknown, NO_PASSWORD)) };
+/// Returns the auth revision at which the password was right.
+async fn check_password(core: &Core, call: &Call, login: &AuthenticateRequest) -> Result<u64, Status> {
+    let (Some(hash), auth_revision) = core.reader.password_hash(&login.name)? else {
+        return Err(Status::new(Code::Unknown, NO_PASSWORD));
+    };
     if !core.authenticator.has_room(core.now()) {
         return Err(EtcdError::RequestTooManyRequests.into());
     }
     let password = login.password.clone();
     let check = move || passwords::is_password(&password, &hash);
     let is_correct = core.authenticator.passwords.run_for(call.client, &login.name, check).await?;
-    if is_correct { Ok(()) } else { Err(EtcdError::AuthFailed.into()) }
+    if is_correct { Ok(auth_revision) } else { Err(EtcdError::AuthFailed.into()) }
 }
 
 fn log_refused_login(authenticator: &Authenticator, user: &str, status: &Status) {

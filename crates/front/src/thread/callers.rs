@@ -11,7 +11,7 @@ use kvorum_api::{EtcdError, GrpcMethod, LeaseId};
 use kvorum_auth::tokens::SimpleTokens;
 use kvorum_auth::{Credentials, Identity, VerifiedToken, matrix};
 use kvorum_member::core::Core;
-use kvorum_store::{Access, AuthState};
+use kvorum_store::{Access, AuthState, SharedAuth};
 
 use super::reads::linearize;
 use crate::limits::PROVEN_TOKENS_MAX;
@@ -19,7 +19,17 @@ use crate::transport::{Call, Status};
 
 /// Users, roles and permissions, with a reference count of this thread's own. A count shared by all threads would move
 /// between CPU cores with every call.
-type ThreadAuth = Rc<Arc<AuthState>>;
+#[derive(Clone, Default)]
+pub struct ThreadAuth(Rc<SharedAuth>);
+
+impl std::ops::Deref for ThreadAuth {
+    type Target = AuthState;
+
+    #[inline]
+    fn deref(&self) -> &AuthState {
+        &self.0
+    }
+}
 
 pub struct Callers {
     core: Arc<Core>,
@@ -59,9 +69,9 @@ impl Callers {
         let mut cached = self.auth.borrow_mut();
         if cached.0 != generation {
             // The state may be newer than `generation`; then the next call reads it once more.
-            *cached = (generation, Rc::new(self.core.reader.auth()));
+            *cached = (generation, ThreadAuth(Rc::new(self.core.reader.auth())));
         }
-        Some(Rc::clone(&cached.1))
+        Some(cached.1.clone())
     }
 
     /// The caller with these credentials, if that can be determined without waiting.
@@ -118,11 +128,11 @@ impl Callers {
 
     /// [`Self::identify`] for the diagnosis, which must work while no login does: the token may be a password.
     pub async fn identify_for_diagnosis(&self, credentials: &Credentials) -> Result<Option<Identity>, EtcdError> {
-        let Some(auth) = self.auth().filter(|_| credentials.has_password()) else {
+        if !(self.are_checked() && credentials.has_password()) {
             return self.identify(credentials).await;
-        };
+        }
         let authenticator = &self.core.authenticator;
-        let identity = authenticator.verify_password(&auth, credentials).await.inspect_err(|error| {
+        let identity = authenticator.verify_password(&self.core.reader, credentials).await.inspect_err(|error| {
             authenticator.refusals.report(|repeated| {
                 tracing::warn!(
                     for_why = false,

@@ -29,6 +29,42 @@ async fn a_burst_of_small_grants_to_a_large_role_fits_also_after_a_crash() {
     assert!(usage::memory(member.process_id()).expect("it runs").peak_bytes >> 20 < LIMIT_MIB);
 }
 
+/// A change of users or roles copies them all, if a reader still has the earlier ones.
+#[tokio::test]
+async fn logins_that_wait_during_changes_of_roles_keep_no_copies_of_the_users() {
+    let Some((member, _)) = start() else { return };
+    let client = member.client();
+    let add_user = async |name: String, no_password| {
+        let options = Some(authpb::UserAddOptions { no_password });
+        let add = pb::AuthUserAddRequest { name, password: "secret".into(), options, ..Default::default() };
+        client.auth().user_add(add).await.expect("there is room");
+    };
+    for batch in 0..50 {
+        join_all((0..200).map(|number| add_user(format!("{batch}/{number}"), true))).await;
+    }
+    add_user("root".into(), false).await;
+    let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    client.auth().user_grant_role(grant).await.expect("the user exists");
+    client.auth().auth_enable(pb::AuthEnableRequest {}).await.expect("there is a root");
+    let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+    let token = client.auth().authenticate(login.clone()).await.expect("a login").into_inner().token;
+
+    let before = usage::memory(member.process_id()).expect("it runs").anonymous_bytes;
+    let peak = Peak::of(&member);
+    let mut logins = tokio::task::JoinSet::new();
+    for number in 0..200 {
+        let (mut auth, login) = (member.client().auth(), login.clone());
+        logins.spawn(async move { auth.authenticate(login).await });
+        let mut add = tonic::Request::new(pb::AuthRoleAddRequest { name: number.to_string() });
+        add.metadata_mut().insert("token", token.parse().expect("a header"));
+        client.auth().role_add(add).await.expect("there is room");
+    }
+
+    // Each copy takes over half a megabyte.
+    let growth = peak.0.load(Ordering::Relaxed).saturating_sub(before) as usize;
+    assert!(growth < 20 * MEGABYTE, "the member grew by {growth} bytes");
+}
+
 #[tokio::test]
 async fn long_hashes_of_passwords_are_rejected_before_they_take_a_quarter_of_the_index() {
     let Some((member, _peak)) = start() else { return };
