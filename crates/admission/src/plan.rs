@@ -85,6 +85,11 @@ impl MemoryPlan {
         (self.lasting_max() - self.floor()).max((found_bytes + self.floor()).min(restartable))
     }
 
+    /// What simple tokens may take. That fits below the ceiling beside a full index.
+    pub fn token_bytes_max(self) -> u64 {
+        2 * self.floor()
+    }
+
     /// How many connection threads fit. The program's term of the reserve covers two.
     pub fn threads_max(self) -> usize {
         usize::try_from(self.limit / LIMIT_BYTES_PER_THREAD).unwrap_or(usize::MAX).max(2)

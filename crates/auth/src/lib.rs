@@ -160,9 +160,9 @@ pub enum TokenOptionError {
 }
 
 impl Authenticator {
-    /// From `--auth-token`, `--auth-token-ttl` and `--bcrypt-cost`.
-    pub fn new(token: &str, ttl_seconds: u64, bcrypt_cost: u64) -> Result<Self, TokenOptionError> {
-        let tokens = Tokens::from_option(token, ttl_seconds)?;
+    /// From `--auth-token`, `--auth-token-ttl` and `--bcrypt-cost`, and the memory for simple tokens.
+    pub fn new(token: &str, ttl_seconds: u64, bcrypt_cost: u64, bytes_max: u64) -> Result<Self, TokenOptionError> {
+        let tokens = Tokens::from_option(token, ttl_seconds, bytes_max)?;
         let usable = u32::try_from(bcrypt_cost).ok().filter(|_| BCRYPT_COSTS.contains(&bcrypt_cost));
         if usable.is_none() {
             tracing::warn!(
@@ -227,8 +227,8 @@ impl Authenticator {
         }
     }
 
-    /// The number of simple tokens; `None` with another kind.
-    pub fn token_count(&self, now: MemberTime) -> Option<usize> {
+    /// The number of simple tokens, and its limit; `None` with another kind.
+    pub fn token_count(&self, now: MemberTime) -> Option<(usize, usize)> {
         if let Tokens::Simple(tokens) = &self.tokens { Some(tokens.count(now)) } else { None }
     }
 
@@ -342,7 +342,7 @@ pub enum Signer {
 }
 
 impl Tokens {
-    fn from_option(option: &str, ttl_seconds: u64) -> Result<Self, TokenOptionError> {
+    fn from_option(option: &str, ttl_seconds: u64, bytes_max: u64) -> Result<Self, TokenOptionError> {
         let mut parts = option.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut options: Vec<(&str, &str)> = Vec::new();
@@ -361,7 +361,7 @@ impl Tokens {
             "simple" => {
                 // 0 means the default, as in etcd.
                 let seconds = if ttl_seconds == 0 { 300 } else { ttl_seconds };
-                Ok(Self::Simple(SimpleTokens::new(Duration::from_secs(seconds))))
+                Ok(Self::Simple(SimpleTokens::new(Duration::from_secs(seconds), bytes_max)))
             }
             "jwt" => {
                 let jwt = Jwt::from_options(&options, |path| std::fs::read(path)).map_err(TokenOptionError::Jwt)?;
@@ -405,8 +405,9 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_option() {
-        let refusal =
-            |option: &str| Authenticator::new(option, 300, 10).err().map(|error| error.to_string()).unwrap_or_default();
+        let refusal = |option: &str| {
+            Authenticator::new(option, 300, 10, u64::MAX).err().map(|error| error.to_string()).unwrap_or_default()
+        };
         assert_eq!(refusal("simple"), "");
         assert_eq!(refusal(""), "");
         for (option, text) in [

@@ -1,7 +1,10 @@
 //! Every limit of authentication, and what happens when it is reached.
 
-/// Simple tokens that a member stores; while it stores this many, logins on it are refused.
+/// Simple tokens that a member stores, however much memory it has. While its table is full, logins on it are refused.
 pub const SIMPLE_TOKENS_MAX: usize = 1_000_000;
+
+/// The memory of a simple token: its text, its session, and its place in a hash table that is growing.
+pub const SIMPLE_TOKEN_BYTES: u64 = 200;
 
 /// There is one password thread for this many cores, and at least one.
 pub const PASSWORD_THREADS_PER_CORE_DIVISOR: usize = 2;

@@ -18,7 +18,7 @@ use kvorum_store::{Reader, Token, TokenChange};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::limits::SIMPLE_TOKENS_MAX;
+use crate::limits::{SIMPLE_TOKEN_BYTES, SIMPLE_TOKENS_MAX};
 
 /// How often expired tokens are removed, and the precision of deadlines.
 const RESOLUTION: Duration = Duration::from_secs(1);
@@ -68,6 +68,7 @@ impl StorePosition {
 #[derive(Default)]
 struct Table {
     sessions: HashMap<Token, Arc<Session>>,
+    sessions_max: usize,
     swept_at: MemberTime,
     /// No entry up to this index adds a token any more.
     noted_index: LogIndex,
@@ -86,27 +87,29 @@ pub struct SimpleTokens {
 }
 
 impl SimpleTokens {
-    pub fn new(ttl: Duration) -> Self {
-        Self { ttl, table: Mutex::default(), auth_revision: AtomicU64::new(0) }
+    /// A table that takes at most `bytes_max` of memory.
+    pub fn new(ttl: Duration, bytes_max: u64) -> Self {
+        let sessions_max = (bytes_max / SIMPLE_TOKEN_BYTES).min(SIMPLE_TOKENS_MAX as u64) as usize;
+        Self { ttl, table: Mutex::new(Table { sessions_max, ..Table::default() }), auth_revision: AtomicU64::new(0) }
     }
 
     /// Whether the table is full. If so, logins are refused.
     pub fn is_full(&self, now: MemberTime) -> bool {
         let mut table = self.table.lock();
-        if table.sessions.len() >= SIMPLE_TOKENS_MAX {
+        if table.sessions.len() >= table.sessions_max {
             table.sweep(now);
         }
-        table.sessions.len() >= SIMPLE_TOKENS_MAX
+        table.sessions.len() >= table.sessions_max
     }
 
-    /// How many places of the table are taken.
-    pub fn count(&self, now: MemberTime) -> usize {
+    /// How many places of the table are taken, and how many it has.
+    pub fn count(&self, now: MemberTime) -> (usize, usize) {
         let mut table = self.table.lock();
         // Without logins, nothing else removes expired tokens.
         if now >= table.swept_at + self.ttl {
             table.sweep(now);
         }
-        table.sessions.len()
+        (table.sessions.len(), table.sessions_max)
     }
 
     /// The member has caught up after its start. Until now it has refused all tokens.
@@ -209,7 +212,7 @@ impl Table {
     fn insert(&mut self, token: Token, user: Arc<str>, deadline: MemberTime) {
         let is_recent = self.serving_since.is_some_and(|since| SimpleTokens::index_of(&token.0) >= Some(since.0));
         // When the table is full, tokens that other members issue are not stored here.
-        if is_recent && self.sessions.len() < SIMPLE_TOKENS_MAX {
+        if is_recent && self.sessions.len() < self.sessions_max {
             let deadline_milliseconds = AtomicU64::new(deadline.as_millis());
             let session = Session { user, deadline_milliseconds, ended: AtomicBool::new(false) };
             self.sessions.insert(token, Arc::new(session));
@@ -276,7 +279,7 @@ mod tests {
     const AUTH_REVISION: u64 = 4;
 
     fn serving() -> SimpleTokens {
-        let tokens = SimpleTokens::new(Duration::from_millis(10_000));
+        let tokens = SimpleTokens::new(Duration::from_millis(10_000), u64::MAX);
         tokens.record_serving(LogIndex(0));
         tokens
     }
@@ -335,7 +338,7 @@ mod tests {
         let tokens = serving();
         tokens.record_applied(MemberTime::from_millis(0), at(3), vec![assigned("alice", "a.1")]);
         let cached = tokens.find(MemberTime::from_millis(1), "a.1").expect("alice's");
-        assert_eq!(tokens.count(MemberTime::from_millis(10_500)), 0);
+        assert_eq!(tokens.count(MemberTime::from_millis(10_500)), (0, SIMPLE_TOKENS_MAX));
         assert_eq!(tokens.confirm(MemberTime::from_millis(9_999), &cached), None, "no change of users could end it");
     }
 
@@ -425,6 +428,14 @@ mod tests {
         ] {
             assert_eq!(SimpleTokens::index_of(token), index, "{token}");
         }
+    }
+
+    #[test]
+    fn a_member_with_little_memory_stores_fewer_tokens() {
+        let (tokens, now) = (SimpleTokens::new(Duration::from_secs(10), 2 * SIMPLE_TOKEN_BYTES), MemberTime::default());
+        tokens.record_serving(LogIndex(0));
+        tokens.record_applied(now, at(2), ["a.1", "b.1", "c.1"].map(|token| assigned("user", token)).into());
+        assert_eq!((tokens.count(now), tokens.is_full(now)), ((2, 2), true));
     }
 
     #[test]

@@ -141,8 +141,9 @@ impl<'a> Listening<'a> {
     /// Decides whether the member may start on this disk. If so, opens or creates its database and log.
     pub fn recover(mut self) -> Result<Recovered<'a>, StartError> {
         let config = &*self.checked.config;
+        let (auth, token_bytes_max) = (&config.auth, config.store.memory_plan().token_bytes_max());
         let authenticator =
-            Authenticator::new(&config.auth.auth_token, config.auth.auth_token_ttl_seconds, config.auth.bcrypt_cost)
+            Authenticator::new(&auth.auth_token, auth.auth_token_ttl_seconds, auth.bcrypt_cost, token_bytes_max)
                 .map_err(|error| StartError::new("failed to create token provider", error))?;
         // Try `--memory-mlock` once, so that a missing privilege refuses the start before any file changes.
         if config.store.memory_mlock {

@@ -37,7 +37,7 @@ impl Member {
             learners_max: 1,
         };
         let (writer, _, _) = kvorum_store::open(config, Arc::clone(&backend) as _).expect("the backend is whole");
-        let tokens = Arc::new(SimpleTokens::new(Duration::from_millis(TTL_MILLISECONDS)));
+        let tokens = Arc::new(SimpleTokens::new(Duration::from_millis(TTL_MILLISECONDS), u64::MAX));
         let mut member = Self { backend, writer, tokens, is_running: true, complete_since: log.len() as u64 };
         member.apply(now, log);
         member.tokens.record_serving(member.position().index);

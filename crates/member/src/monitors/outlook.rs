@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use kvorum_api::etcdserverpb::AlarmType;
 use kvorum_api::kvorumpb::{Reserve, incident, reserve::Kind};
 use kvorum_api::{EtcdError, MemberId};
-use kvorum_auth::limits::SIMPLE_TOKENS_MAX;
 use kvorum_base::golang::quote;
 use kvorum_base::ids::to_hex;
 use kvorum_base::units;
@@ -401,7 +400,7 @@ impl Observer {
         let peers = self.bridge.transport().map(|transport| transport.connections());
         all.extend(peers.map(|(open, limit)| reserve(Kind::Connections, "peer port", open as u64, limit as u64)));
         let tokens = core.authenticator.token_count(core.now());
-        all.extend(tokens.map(|count| reserve(Kind::Tokens, "--auth-token", count as u64, SIMPLE_TOKENS_MAX as u64)));
+        all.extend(tokens.map(|(count, limit)| reserve(Kind::Tokens, "--auth-token", count as u64, limit as u64)));
         all
     }
 }

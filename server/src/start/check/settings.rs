@@ -58,7 +58,8 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     if let Err(error) = descriptor_shares::check_threads(config.requests.connection_threads) {
         findings.refuse(error);
     }
-    if let Err(error) = Authenticator::new(&auth.auth_token, auth.auth_token_ttl_seconds, auth.bcrypt_cost) {
+    let bytes_max = config.store.memory_plan().token_bytes_max();
+    if let Err(error) = Authenticator::new(&auth.auth_token, auth.auth_token_ttl_seconds, auth.bcrypt_cost, bytes_max) {
         findings.refuse(error);
     }
     if let Err(error) = RequiredAuth::of(config) {
