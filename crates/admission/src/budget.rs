@@ -13,7 +13,9 @@ use parking_lot::Mutex;
 use crate::holdings::{Pool, Purpose, SizeClass, Tally, call_bytes};
 use crate::log_window::LogWindow;
 use crate::measurement::{Measurement, StoreMemory};
-use crate::parameters::{FLOOR_PARTS, HOLDING_PER_FREE_BYTE, INDEX_BYTES_PER_LOGGED_BYTE, STAGE_BYTES_MIN};
+use crate::parameters::{
+    FLOOR_PARTS, HOLDING_PER_FREE_BYTE, INDEX_BYTES_PER_LOGGED_BYTE, MODEST_BYTES, STAGE_BYTES_MIN,
+};
 use crate::plan::MemoryPlan;
 use crate::rules::Rule;
 use crate::shares::{Figure, Shares, Situation};
@@ -236,6 +238,11 @@ impl Budget {
     #[inline]
     pub fn capacity(&self) -> usize {
         self.shares.planned_calls.bytes().min(self.shares.calls.bytes())
+    }
+
+    /// Whether there is room for work that no connection pays for, and that cannot wait for a grant.
+    pub fn has_spare(&self, bytes: usize) -> bool {
+        bytes <= MODEST_BYTES || (bytes <= self.capacity() && !self.is_exhausted())
     }
 
     pub fn call_bytes(&self) -> usize {

@@ -610,6 +610,10 @@ impl PeerAnswers for PeerBridge {
             if request.keys && replay_check::is_unconfirmed(&core) {
                 return Err(LeaseRefusal::NotPrimary);
             }
+            // Only etcd and Kvorum 0.4.0 ask for keys. The answer holds them as a list, and again encoded.
+            if request.keys && !core.budget.has_spare(2 * core.reader.lease_key_list_bytes(LeaseId(request.id))) {
+                return Err(LeaseRefusal::Other("the leader has too little memory to list the keys".to_owned()));
+            }
             forwarding::times_as_leader(&core, &request).await.map_err(lease_refusal)?.ok_or(LeaseRefusal::NotFound)
         })
     }

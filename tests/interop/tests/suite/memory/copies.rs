@@ -94,7 +94,8 @@ async fn the_keys_of_a_lease_that_fills_the_index_are_listed_without_a_copy() {
     cluster.members = members;
     cluster.start_together().expect("the members start");
     let client = cluster.client(0);
-    let lease = client.grant(3_600).await;
+    let lease = 7;
+    client.lease().lease_grant(pb::LeaseGrantRequest { ttl: 3_600, id: lease }).await.expect("a lease");
 
     let mut keys = Vec::new();
     loop {
@@ -113,6 +114,11 @@ async fn the_keys_of_a_lease_that_fills_the_index_are_listed_without_a_copy() {
         let before = usage::memory(member.process_id()).expect("it runs").anonymous_bytes;
         let peak = Peak::of(member);
         assert!(member.client().time_to_live(lease).await.keys == keys);
+
+        // A follower that runs etcd asks for the whole list.
+        let request = "\x0a\x04\x08\x07\x10\x01";
+        let (code, refusal) = http::post(member.peer_url(), "/leases/internal", request);
+        assert_eq!((code, refusal.trim()), (400, "the leader has too little memory to list the keys"));
 
         let growth = peak.0.load(Ordering::Relaxed).saturating_sub(before) as usize;
         assert!(growth < keys.len() * 3_000 / 2, "{growth} bytes for {} keys", keys.len());
