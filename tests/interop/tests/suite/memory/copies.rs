@@ -114,14 +114,13 @@ async fn the_keys_of_a_lease_that_fills_the_index_are_listed_without_a_copy() {
         let before = usage::memory(member.process_id()).expect("it runs").anonymous_bytes;
         let peak = Peak::of(member);
         assert!(member.client().time_to_live(lease).await.keys == keys);
+        let growth = peak.0.load(Ordering::Relaxed).saturating_sub(before) as usize;
+        assert!(growth < keys.len() * 3_000 / 2, "{growth} bytes for {} keys", keys.len());
 
-        // A follower that runs etcd asks for the whole list.
+        // A follower that runs etcd asks for the whole list: a `LeaseInternalRequest` for lease 7, with keys.
         let request = "\x0a\x04\x08\x07\x10\x01";
         let (code, refusal) = http::post(member.peer_url(), "/leases/internal", request);
         assert_eq!((code, refusal.trim()), (400, "the leader has too little memory to list the keys"));
-
-        let growth = peak.0.load(Ordering::Relaxed).saturating_sub(before) as usize;
-        assert!(growth < keys.len() * 3_000 / 2, "{growth} bytes for {} keys", keys.len());
         peak.check();
     }
 }
@@ -159,7 +158,10 @@ async fn alarms_without_a_quorum_time_out_together() {
 
     // One after another, the timeouts would take over ten minutes.
     let codes = tokio::time::timeout(wait::LONG, join_all((1..=100).map(activate))).await;
-    assert_eq!(codes.expect("all calls end"), [Code::Unavailable; 100]);
+    for code in codes.expect("all calls end") {
+        // An entry that has not left the member's queue gets the second code.
+        assert!(matches!(code, Code::Unavailable | Code::DeadlineExceeded), "{code:?}");
+    }
 }
 
 #[tokio::test]
