@@ -16,6 +16,9 @@ use super::calls::{STALL_TIME, connect, count_closed, creation, is_refusal, pick
 use super::fan_out::{FanOut, campaign_behind_large_value, observe_long_names};
 use super::web_sockets::watch_by_web_sockets;
 
+/// The lease of all keys that fill the store, if they have one.
+const FILL_LEASE: i64 = 1;
+
 /// How long a client of the fleet waits for its reply. After its connection was closed, it may not get another one.
 const FLEET_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -109,6 +112,7 @@ pub enum Load {
     LongNames {
         connections: usize,
     },
+    /// Lists the keys of the lease that fills the store, if there is one, and then deletes all keys.
     DeleteAll {
         watchers: usize,
     },
@@ -196,6 +200,9 @@ impl Load {
             Self::Candidates { connections } => campaign_behind_large_value(url, connections).await,
             Self::LongNames { connections } => observe_long_names(url, connections).await,
             Self::DeleteAll { watchers } => {
+                let list = pb::LeaseTimeToLiveRequest { id: FILL_LEASE, keys: true };
+                client.lease().max_decoding_message_size(usize::MAX).lease_time_to_live(list).await?;
+
                 let all = pb::DeleteRangeRequest { key: all_keys.key, range_end: all_keys.range_end, prev_kv: false };
                 let deleted = client.kv().delete_range(all).await?.into_inner();
                 watch_without_reading(url, watchers, deleted.header.unwrap_or_default().revision).await
@@ -227,8 +234,11 @@ async fn fill(
     client.try_put(put("large", vec![b'v'; 1_000_000])).await?;
     client.try_put(put("quiet", vec![b'v'; 30_000])).await?;
     client.try_put(put("small", vec![b'v'; 3_000])).await?;
-    let grant = pb::LeaseGrantRequest { ttl: 3_600, id: 0 };
-    let lease = if keys.has_lease { client.lease().lease_grant(grant).await?.into_inner().id } else { 0 };
+    let lease = if keys.has_lease { FILL_LEASE } else { 0 };
+    let times = pb::LeaseTimeToLiveRequest { id: FILL_LEASE, keys: false };
+    if keys.has_lease && client.lease().lease_time_to_live(times).await?.into_inner().ttl < 0 {
+        client.lease().lease_grant(pb::LeaseGrantRequest { ttl: 3_600, id: FILL_LEASE }).await?;
+    }
 
     let mut operations = (u64::from(series) << 32..).map(|number| {
         let mut key = format!("k{:016x}", mix(number)).into_bytes();
