@@ -240,7 +240,7 @@ impl Budget {
         self.shares.planned_calls.bytes().min(self.shares.calls.bytes())
     }
 
-    /// Whether there is room for work that no connection pays for, and that cannot wait for a grant.
+    /// Whether `bytes` of memory are available for a peer's request, which has no account and cannot wait for a grant.
     pub fn has_spare(&self, bytes: usize) -> bool {
         bytes <= MODEST_BYTES || (bytes <= self.capacity() && !self.is_exhausted())
     }

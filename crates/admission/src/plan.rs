@@ -85,7 +85,7 @@ impl MemoryPlan {
         (self.lasting_max() - self.floor()).max((found_bytes + self.floor()).min(restartable))
     }
 
-    /// What simple tokens may take. That fits below the ceiling beside a full index.
+    /// The memory for simple auth tokens: an eighth of the limit, so that they fit even when the index is full.
     pub fn token_bytes_max(self) -> u64 {
         2 * self.floor()
     }

@@ -31,7 +31,7 @@ pub(crate) enum Rule {
     SmallestVoterDecides,
     /// The less room the index has, the fewer writes are in flight.
     LogFollowsIndex,
-    /// A transaction is rejected if applying it could run the voter with the least memory out of memory.
+    /// A transaction is rejected if the voter with the lowest memory limit might be OOM-killed while applying it.
     WritesFitAnyVoter,
     /// The longer writes queue in the log, the fewer are let in.
     LogFollowsLatency,

@@ -1,6 +1,7 @@
 //! Every limit of authentication, and what happens when it is reached.
 
-/// Simple tokens that a member stores, however much memory it has. While its table is full, logins on it are refused.
+/// The most simple tokens that a member stores. A member with little memory stores fewer. At its limit, a member
+/// rejects logins.
 pub const SIMPLE_TOKENS_MAX: usize = 1_000_000;
 
 /// The memory of a simple token: its text, its session, and its place in a hash table that is growing.

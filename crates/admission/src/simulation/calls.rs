@@ -25,7 +25,8 @@ const GATHERED_BYTES_MAX: usize = 256 * 1024;
 /// A reply asks for its length, but its connection then holds about this part more, as measured with TLS.
 const OVERHEAD_PARTS: usize = 11;
 
-/// Applying puts of short keys takes this many bytes for each byte by which their index entries exceed their request.
+/// A short key takes more bytes in the index than in its request. Applying its put takes this many times the
+/// difference.
 const APPLYING_BYTES_PER_GROWN_BYTE: u64 = 10;
 
 /// How often a waiting connection tries again.

@@ -76,7 +76,8 @@ pub async fn answer(
         check_unambiguous(core, call, grant).await?;
     }
 
-    // A password change counts as growth only if its request is long, so that an ordinary one always works.
+    // Changing an ordinary password must work even when users and roles have used up their memory. So only a long
+    // request, which can carry a huge hash, needs room.
     let grows = matches!(method, M::UserAdd | M::UserGrantRole | M::RoleAdd | M::RoleGrantPermission)
         || (method == M::UserChangePassword && message.len() > SMALL_WRITE_BYTES);
     let _room = if grows { Some(room_to_grow(core, call, account, message.len()).await?) } else { None };

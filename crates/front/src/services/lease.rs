@@ -61,7 +61,7 @@ pub async fn revoke(core: &Core, call: &Call, message: Bytes) -> Result<Bytes, S
 
 /// Returns the remaining TTL of a lease, and its keys if requested. A missing lease has TTL -1; this is not an error.
 ///
-/// The keys come from this member's own store. In an answer of the leader, both members would hold the whole list.
+/// The keys come from this member's own store. If the leader sent them, both members would hold the whole list.
 pub async fn time_to_live(
     core: &Core,
     callers: &Callers,
@@ -72,7 +72,7 @@ pub async fn time_to_live(
 ) -> Result<Answer, Status> {
     let LeaseTimeToLiveRequest { id, keys: wants_keys } = decode(&message)?;
     let found = lease_times(core, dialer, LeaseId(id)).await?;
-    // The header is always this member's own, even if the leader supplied the times.
+    // The response header names this member, even if the TTL came from the leader.
     let with_header = |times| LeaseTimeToLiveResponse { header: core.current_header(), ..times };
     let missing = LeaseTimeToLiveResponse { id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
     let times = match found {

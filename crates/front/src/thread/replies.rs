@@ -55,7 +55,7 @@ impl From<Bytes> for Answer {
 /// A reply whose pieces are encoded as the client reads them.
 pub struct LongReply {
     pub message_bytes: usize,
-    /// Begins with the head of the frame.
+    /// The first piece, which begins with gRPC's length prefix.
     pub first: Bytes,
     pub rest: Box<dyn Iterator<Item = Bytes>>,
     /// The grant for all that the reply keeps in memory.

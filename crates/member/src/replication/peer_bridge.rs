@@ -610,7 +610,8 @@ impl PeerAnswers for PeerBridge {
             if request.keys && replay_check::is_unconfirmed(&core) {
                 return Err(LeaseRefusal::NotPrimary);
             }
-            // Only etcd and Kvorum 0.4.0 ask for keys. The answer holds them as a list, and again encoded.
+            // Only followers that run etcd or Kvorum 0.4.0 ask the leader for a lease's keys. The leader needs memory
+            // for the keys twice: in a list, and in the encoded response.
             if request.keys && !core.budget.has_spare(2 * core.reader.lease_key_list_bytes(LeaseId(request.id))) {
                 return Err(LeaseRefusal::Other("the leader has too little memory to list the keys".to_owned()));
             }

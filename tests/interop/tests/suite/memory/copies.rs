@@ -108,7 +108,7 @@ async fn the_keys_of_a_lease_that_fills_the_index_are_listed_without_a_copy() {
         }
     }
 
-    // One of the two follows.
+    // One member is the leader, and the other a follower.
     for member in &cluster.members {
         member.client().get("applied").await;
         let before = usage::memory(member.process_id()).expect("it runs").anonymous_bytes;
@@ -159,7 +159,7 @@ async fn alarms_without_a_quorum_time_out_together() {
     // One after another, the timeouts would take over ten minutes.
     let codes = tokio::time::timeout(wait::LONG, join_all((1..=100).map(activate))).await;
     for code in codes.expect("all calls end") {
-        // An entry that has not left the member's queue gets the second code.
+        // A call gets DEADLINE_EXCEEDED if its proposal never left the member's queue.
         assert!(matches!(code, Code::Unavailable | Code::DeadlineExceeded), "{code:?}");
     }
 }
